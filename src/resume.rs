@@ -103,7 +103,10 @@ fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
         return plan_for(planner, from, Purpose::Restore).or_else(|error| planner.plan(&reduced).map_err(|_| error));
     }
     let fresh = || planner.plan(&Choices::default());
-    let Some(location) = planner.settings.checkpoint_store.as_ref().filter(|_| !matches!(from, StartFrom::Input(_)))
+    let reprocesses = matches!(from, StartFrom::Input(_));
+    // The copies of topics keep their columns when the topics are read again.
+    let Some(location) =
+        planner.settings.checkpoint_store.as_ref().filter(|_| !reprocesses || planner.has_inferred_tables())
     else {
         return fresh();
     };
@@ -130,7 +133,11 @@ fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
         Err(error) if error.kind() != ErrorKind::Unavailable => Ok(Store::in_memory(name)),
         store => store,
     };
-    let error = match store.and_then(|store| checkpoint_to_restore(&store, from)) {
+    let checkpoint = store.and_then(|store| {
+        let checkpoint = if reprocesses { None } else { checkpoint_to_restore(&store, from)? };
+        planner.learn(&store, checkpoint.as_ref()).map(|()| checkpoint)
+    });
+    let error = match checkpoint {
         Ok(Some(checkpoint)) if purpose == Purpose::Recompute => {
             return replan_for_recomputing(planner, resume(planner, &checkpoint)?);
         }

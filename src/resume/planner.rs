@@ -1,12 +1,16 @@
 //! A definition that can be planned with given [`Choices`], whatever its front end.
 
 use arrow::datatypes::SchemaRef;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::schemas::read_known_tables;
+use highwater_checkpoint::store::Store;
+use highwater_connector::catalog::KnownTable;
 use highwater_connector::{Context, Sink, SinkInput, Source, Split, SplitStart, Table};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Choices, Connectors, Plan, Settings};
 use highwater_sql::{self as sql, Text, graph};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 type FrontEnd<'a> = Box<dyn Fn(&Choices, &dyn Connectors) -> Result<Plan> + 'a>;
@@ -19,6 +23,8 @@ pub(crate) struct Planner<'a> {
     pub sql: Option<Text<'a>>,
     connectors: &'a dyn Connectors,
     front_end: FrontEnd<'a>,
+    /// See [`Choices::known_tables`] and [`Choices::released_tables`]. They hold for all choices that are tried.
+    stored: RefCell<(BTreeMap<String, KnownTable>, BTreeSet<String>)>,
 }
 
 impl<'a> Planner<'a> {
@@ -27,7 +33,7 @@ impl<'a> Planner<'a> {
         connectors: &'a dyn Connectors,
         front_end: impl Fn(&Choices, &dyn Connectors) -> Result<Plan> + 'a,
     ) -> Self {
-        Planner { settings, sql: None, connectors, front_end: Box::new(front_end) }
+        Planner { settings, sql: None, connectors, front_end: Box::new(front_end), stored: RefCell::default() }
     }
 
     pub fn of_sql(text: Text<'a>, overrides: &'a [(String, String)], connectors: &'a dyn Connectors) -> Result<Self> {
@@ -50,7 +56,27 @@ impl<'a> Planner<'a> {
         self.sql.is_some_and(|text| sql::has_inferred_tables(text, self.connectors))
     }
 
+    /// Lets all further plans use what `store` knows of inferred tables, beside the `checkpoint` that is resumed.
+    pub fn learn(&self, store: &Store, checkpoint: Option<&Manifest>) -> Result<()> {
+        if !self.has_inferred_tables() {
+            return Ok(());
+        }
+        let has_columns = |table: &str| {
+            checkpoint
+                .and_then(|manifest| manifest.choices.as_ref())
+                .is_some_and(|choices| choices.columns.contains_key(table))
+        };
+        let read =
+            checkpoint.iter().flat_map(|manifest| &manifest.sources).map(|source| sql::table_of_source(&source.table));
+        let released = read.filter(|table| !has_columns(table)).map(str::to_owned).collect();
+        self.stored.replace((read_known_tables(store)?, released));
+        Ok(())
+    }
+
     pub fn plan(&self, choices: &Choices) -> Result<Plan> {
+        let (mut known_tables, released_tables) = self.stored.borrow().clone();
+        known_tables.extend(choices.known_tables.clone());
+        let choices = &Choices { known_tables, released_tables, ..choices.clone() };
         let unbounded =
             Unbounded { connectors: self.connectors, tables: &choices.unbounded, sources: RefCell::default() };
         (self.front_end)(choices, &unbounded).map(|plan| unbounded.with_own_sources(plan))

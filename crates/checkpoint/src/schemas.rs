@@ -3,8 +3,10 @@
 //! Checkpoints would come too late, because a start alters the copies before its first one. Each generation writes an object of its own,
 //! so a late write of a replaced generation cannot hide its successor's.
 
-use crate::seal::{seal, unseal};
+use crate::seal::{checksum, seal, unseal};
 use crate::store::Store;
+use highwater_connector::SplitStart;
+use highwater_connector::catalog::KnownTable;
 use highwater_connector::schema_change::{Resync, SchemaChange, TableSchema};
 use highwater_connector::table_status::TableStatus;
 use highwater_core::error::{Error, Result};
@@ -12,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 const FOLDER: &str = "schemas";
+
+/// Like the refusals, these objects sort after the records of all generations.
+const GROWN: &str = "schemas/grown-";
 
 /// All copies of a pipeline, and some that it no longer writes.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -54,6 +59,9 @@ pub struct StoredCopy {
     /// True if that correction is a refill which replaces all rows of the copy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replaced: bool,
+    /// For a table without snapshots: how far it had been copied when it was last left out of the mirror.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub positions: Vec<SplitStart>,
 }
 
 impl StoredCopy {
@@ -101,6 +109,58 @@ impl StoredCopies {
         store.put(&path(generation, are_applied), seal(self)?)?;
         paths_before(store, generation)?.iter().try_for_each(|path| store.delete(path))
     }
+}
+
+/// The definition that the records of a table need, which have outgrown its inferred columns.
+#[derive(Serialize, Deserialize)]
+struct GrownTable {
+    table: String,
+    schema: TableSchema,
+}
+
+/// The inferred definitions that the store has, by the pipeline's names for their tables: those of mirrored topics, and all that have grown.
+pub fn read_known_tables(store: &Store) -> Result<BTreeMap<String, KnownTable>> {
+    let mut known = BTreeMap::new();
+    let copies = StoredCopies::read(store, u64::MAX)?.copies.into_values();
+    for StoredCopy { source, schema, positions, .. } in copies.filter(|copy| !copy.schema.options.is_empty()) {
+        known.insert(source, KnownTable { schema, positions });
+    }
+    for GrownTable { table, mut schema } in read_grown(store, &grown_paths(store, "")?)? {
+        let KnownTable { schema: stored, .. } = known.entry(table).or_default();
+        schema.options = std::mem::take(&mut stored.options).into_iter().chain(schema.options).collect();
+        *stored = schema;
+    }
+    Ok(known)
+}
+
+/// Records that `table` needs this `schema`, unless `generation` has recorded one already. Returns false if an earlier generation has
+/// asked for the same, so that planning again would not help.
+pub fn record_growth(store: &Store, generation: u64, table: &str, schema: &TableSchema) -> Result<bool> {
+    let prefix = format!("{}-", &checksum(table.as_bytes())[..16]);
+    let own = format!("{GROWN}{prefix}{generation:020}");
+    let mut earlier = grown_paths(store, &prefix)?;
+    earlier.retain(|path| *path < own);
+    if read_grown(store, &earlier)?.last().is_some_and(|last| last.schema == *schema) {
+        return Ok(false);
+    }
+    store.create(&own, seal(&GrownTable { table: table.to_owned(), schema: schema.clone() })?)?;
+    earlier.iter().try_for_each(|path| store.delete(path)).map(|()| true)
+}
+
+/// The records of growth whose names begin with `prefix`, the oldest of each table first.
+fn grown_paths(store: &Store, prefix: &str) -> Result<Vec<String>> {
+    let prefix = format!("{GROWN}{prefix}");
+    Ok(store.list(FOLDER)?.into_iter().map(|entry| entry.path).filter(|path| path.starts_with(&prefix)).collect())
+}
+
+fn read_grown(store: &Store, paths: &[String]) -> Result<Vec<GrownTable>> {
+    let read = |path: &String| {
+        let bytes = store.get(path)?;
+        bytes
+            .map(|bytes| unseal(&bytes).map_err(|error| store.about(path, error.help("delete this object"))))
+            .transpose()
+    };
+    Ok(store.concurrently(paths, read)?.into_iter().flatten().collect())
 }
 
 /// The refusals of targets to create or alter a copy, by the digests of the copies. Planning sets their tables aside.

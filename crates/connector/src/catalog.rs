@@ -1,9 +1,10 @@
-//! Tables as the catalog of a database describes them, for tables that declare no columns and for `CREATE MIRROR`.
+//! Tables as the catalog of a database or a cluster of Kafka describes them, for tables that declare no columns and for `CREATE MIRROR`.
 
 use crate::schema_change::TableSchema;
-use crate::{OptionSpec, Preset, SplitStart, Takes};
+use crate::{OptionSpec, OptionText, Preset, SplitStart, Takes};
 use arrow::datatypes::DataType;
 use highwater_core::error::{Error, Result};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// `scan.added-columns`: the treatment of a column that the table does not declare.
@@ -100,6 +101,50 @@ pub trait Catalog: Send + Sync {
     fn notices_rewrites(&self, _splits: &[SplitStart]) -> bool {
         false
     }
+    /// True if the tables get their columns from their records, as topics do. No snapshot can correct their copies, and their sources
+    /// report when records have [outgrown](crate::schema_change::Outgrown) them.
+    fn infers_tables(&self) -> bool {
+        false
+    }
+    /// Makes the catalog describe these `tables` as they are known, instead of inferring them again. Fails if its options contradict them.
+    fn remember(&self, _tables: Vec<KnownTable>) -> Result<()> {
+        Ok(())
+    }
+    /// Turns the options of the `mirror` into those of the source of an inferred `table`. The default definition stands for [`NO_TABLE`].
+    fn source_options(&self, _table: &TableSchema, _mirror: &mut BTreeMap<String, OptionText>) {}
+}
+
+/// What the checkpoint store knows of a table whose columns were inferred.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownTable {
+    /// Its newest definition.
+    pub schema: TableSchema,
+    /// How far it had been copied when it was last left out of its mirror.
+    pub positions: Vec<SplitStart>,
+}
+
+impl TableSchema {
+    /// The table with this inferred definition, whose schema and name are `names`.
+    pub fn as_table(&self, (schema, name): (String, String), option_value: &str) -> CatalogTable {
+        let columns = self.columns.iter();
+        let columns = columns.map(|own| CatalogColumn {
+            name: own.name.clone(),
+            data_type: own.data_type.clone(),
+            native_type: None,
+        });
+        CatalogTable {
+            schema,
+            name,
+            option_value: option_value.to_owned(),
+            columns: columns.collect(),
+            key: self.key.clone(),
+        }
+    }
+}
+
+/// The name of a table after that of its schema, if it has one.
+pub fn qualified((schema, name): &(String, String)) -> String {
+    if schema.is_empty() { name.clone() } else { format!("{schema}.{name}") }
 }
 
 /// For each table, by schema and name: its [version](DescribedTable::version), and whether it has an obstacle.

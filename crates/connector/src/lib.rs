@@ -1185,6 +1185,10 @@ pub trait Connector: Send + Sync {
     fn sample(&self, _options: &Options, _records: usize, _context: &Context) -> Result<Sample> {
         Ok(Sample::Nameless)
     }
+    /// What the external system shows beyond its [sample](Connector::sample), which is all that releases up to 0.4.0 have used.
+    fn complete_sample(&self, _options: &Options, _records: usize, _context: &Context) -> Result<Completion> {
+        Ok(Completion::default())
+    }
     /// The wanted tables of the database that `options` name, for `CREATE MIRROR`; none if the connector has no catalog.
     /// The default asks [`Connector::open_catalog`].
     fn catalog(
@@ -1225,6 +1229,15 @@ pub enum Sample {
     Table(catalog::CatalogTable),
     /// The records have no field names.
     Nameless,
+}
+
+/// See [`Connector::complete_sample`].
+#[derive(Default)]
+pub struct Completion {
+    /// A sample that takes the place of the other one.
+    pub sample: Option<Sample>,
+    /// The options with which a table reads the columns of that sample, or further ones. They are stored with the columns.
+    pub options: BTreeMap<String, String>,
 }
 
 /// The rows that a query writes to a sink.

@@ -18,7 +18,7 @@ use confluent::Confluent;
 use glue::Glue;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, SystemClock};
-use highwater_format::schemas::{Guid, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
+use highwater_format::schemas::{Guid, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy, Version};
 use login::Login;
 use reqwest::Url;
 use serde_json::Value;
@@ -77,12 +77,20 @@ pub const SUBJECT: OptionSpec = OptionSpec::both(
     "an explicit subject name; `:.eu:orders-value` is a subject in the context `.eu`",
 );
 
+/// `schema.registry.id`: the version of the subject that the table uses.
+pub const ID: OptionSpec = OptionSpec::both(
+    "schema.registry.id",
+    Takes::Form("a schema ID"),
+    Preset::None("the subject's newest schema that fits"),
+    "the ID of the reader schema, and of the schema that a sink writes with; in Glue, the UUID of a version",
+);
+
 /// `schema.registry.auto-register`: whether a missing schema is registered.
 pub const REGISTER: OptionSpec = OptionSpec::writing(
     "schema.registry.auto-register",
     Takes::Flag,
     Preset::Is("false"),
-    "whether to register the table's schema if the subject lacks it; otherwise a missing schema is an error",
+    "whether to register the table's schema if the subject lacks it; otherwise the sink writes with the subject's newest schema",
 );
 
 /// The options of a format that can have its schemas in a registry.
@@ -103,6 +111,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &CA_CERTIFICATE,
     &STRATEGY,
     &SUBJECT,
+    &ID,
     &REGISTER,
 ];
 
@@ -157,8 +166,14 @@ pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
             Api::Confluent(Box::new(Confluent::new(nodes, authorities, login)))
         }
     };
+    let pinned = options.text(ID.under(prefix)).map(|text| {
+        let name = text.parse().ok().map(|id| Name::Id(id, None)).or_else(|| parse_guid(text).map(Name::Guid));
+        name.ok_or_else(|| options.wrong(ID.under(prefix), format!("'{text}' is neither a number nor a UUID")))
+    });
     let client = Client {
         api,
+        pinned: pinned.transpose()?,
+        versions: Mutex::default(),
         registers: options.flag(REGISTER.under(prefix))?,
         schemas: Mutex::default(),
         missing: Mutex::default(),
@@ -170,9 +185,23 @@ pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
     Ok(Some(Registry { schemas: Arc::new(client), naming, subject, topic: (String::new(), "value") }))
 }
 
+/// The value of option [`ID`] for the schema that `registry` knows by `id`.
+pub fn id_text(registry: &Registry, id: u32) -> String {
+    registry.schemas.guid_of(id).map_or_else(|| id.to_string(), |guid| guid.to_string())
+}
+
+fn parse_guid(text: &str) -> Option<Guid> {
+    let digits = Some(text.replace('-', "")).filter(|digits| digits.len() == 32)?;
+    u128::from_str_radix(&digits, 16).ok().map(Guid)
+}
+
 /// A registry client with a cache.
 struct Client {
     api: Api,
+    /// See [`ID`].
+    pinned: Option<Name>,
+    /// The versions of subjects, by their ages.
+    versions: Mutex<HashMap<(String, usize), Option<Version>>>,
     /// True if missing schemas are registered.
     registers: bool,
     schemas: Mutex<HashMap<Name, Arc<RegisteredSchema>>>,
@@ -243,6 +272,21 @@ impl Client {
         u32::MAX - index as u32
     }
 
+    fn fetch_version(&self, subject: &str, age: usize) -> Result<Option<Version>> {
+        let id = match (&self.pinned, &self.api) {
+            (Some(_), _) if age > 0 => None,
+            (Some(Name::Id(id, _)), _) => Some(*id),
+            (Some(Name::Guid(guid)), _) => Some(self.number(*guid)),
+            (None, Api::Confluent(registry)) => registry.id_of_version(subject, age)?,
+            (None, Api::Glue(registry)) => registry.guid_of_version(subject, age)?.map(|guid| self.number(guid)),
+        };
+        let Some(id) = id else { return Ok(None) };
+        let schema = self.find(self.name_of(id, Some(subject).filter(|subject| !subject.is_empty())))?;
+        schema
+            .map(|schema| Some((id, schema)))
+            .ok_or_else(|| Error::invalid(format!("the registry has no schema {id}")))
+    }
+
     /// Returns a schema from the cache, or fetches it.
     fn find(&self, name: Name) -> Result<Option<Arc<RegisteredSchema>>> {
         if let Some(found) = locked(&self.schemas).get(&name) {
@@ -305,6 +349,28 @@ impl SchemaRegistry for Client {
         locked(&self.guids).get((u32::MAX - id) as usize).copied()
     }
 
+    fn version(&self, subject: &str, age: usize) -> Result<Option<Version>> {
+        let key = (subject.to_owned(), age);
+        if let Some(known) = locked(&self.versions).get(&key) {
+            return Ok(known.clone());
+        }
+        let found = match self.fetch_version(subject, age) {
+            // Records need only their own schemas, so a table may have been given no right to more.
+            Err(error) if error.kind() != ErrorKind::Unavailable => {
+                tracing::warn!(
+                    "subject \"{subject}\" gives no defaults, aliases or columns, because it cannot be read: {error}"
+                );
+                None
+            }
+            found => found?,
+        };
+        Ok(locked(&self.versions).entry(key).or_insert(found).clone())
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.pinned.is_some()
+    }
+
     fn is_glue(&self) -> bool {
         matches!(self.api, Api::Glue(_))
     }
@@ -334,6 +400,10 @@ impl SchemaRegistry for Client {
         }
         let id = match &self.api {
             Api::Confluent(registry) => registry.id_of(subject, schema, self.registers)?,
+            Api::Glue(_) if let Some((name, _)) = schema.references.first() => {
+                let error = Error::invalid(format!("the schema imports \"{name}\", and Glue has no references"));
+                return Err(error.help("put its messages into the file itself"));
+            }
             Api::Glue(registry) => self.number(registry.guid_of(subject, schema, self.registers)?),
         };
         locked(&self.ids).insert(key, id);

@@ -6,11 +6,12 @@
 //! present TableSchema ┘             └─▶ a Resync, by which the runtime corrects the rows
 //! ```
 
+mod stored_types;
 pub mod type_names;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field, Fields};
 use highwater_core::error::{Error, Result};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use type_names::is_wider;
 
@@ -51,7 +52,29 @@ pub struct TableSchema {
     pub storage: String,
     /// The partitions, by a text that changes when one is attached again.
     pub partitions: BTreeMap<String, Partition>,
+    /// For a definition that was inferred from records: the options with which they are read by it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, String>,
 }
+
+/// The cause of a split's error if its next records need this definition of their table. The split's position is before them.
+#[derive(Debug)]
+pub struct Outgrown(pub TableSchema);
+
+impl Outgrown {
+    /// The definition that `error` asks for.
+    pub fn in_error(error: &Error) -> Option<&TableSchema> {
+        std::error::Error::source(error)?.downcast_ref::<Outgrown>().map(|Outgrown(schema)| schema)
+    }
+}
+
+impl std::fmt::Display for Outgrown {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the records have outgrown the inferred columns")
+    }
+}
+
+impl std::error::Error for Outgrown {}
 
 /// A column of a [`TableSchema`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +84,7 @@ pub struct ColumnSchema {
     /// Its name.
     pub name: String,
     /// Its type in the pipeline.
-    #[serde(serialize_with = "write_type", deserialize_with = "read_type")]
+    #[serde(with = "stored_types")]
     pub data_type: DataType,
     /// Its type in the database, with length and digits.
     pub source_type: String,
@@ -71,6 +94,14 @@ pub struct ColumnSchema {
     pub began_as_null: bool,
     /// A text that changes when the column is altered.
     pub altered_by: String,
+}
+
+impl ColumnSchema {
+    /// A column that no database has declared.
+    pub fn inferred(id: Option<u32>, name: &str, data_type: DataType) -> Self {
+        let (name, source_type, altered_by) = (name.to_owned(), String::new(), String::new());
+        ColumnSchema { id, name, data_type, source_type, is_nullable: true, began_as_null: true, altered_by }
+    }
 }
 
 /// A partition of a [`TableSchema`].
@@ -105,6 +136,9 @@ pub enum SchemaChange {
     WidenColumn(String),
     /// The column gets another type. All rows are written again, so values that cannot be converted may become NULL.
     ChangeType(String),
+    /// The column gets another type and keeps its values, because no snapshot could bring them back. The change is refused if one of them
+    /// would be altered.
+    ConvertColumn(String),
     /// The primary key has other columns. It comes with [`SchemaChange::DeleteRows`] or [`SchemaChange::ReplaceRows`], if a snapshot
     /// can be taken.
     ChangeKey,
@@ -274,16 +308,20 @@ impl Difference {
 }
 
 impl TableSchema {
+    /// The definition with these inferred `columns`. They are never removed or reordered, so their positions are their ids.
+    pub fn of_inferred(columns: &[Field]) -> Self {
+        let column =
+            |(id, field): (u32, &Field)| ColumnSchema::inferred(Some(id), field.name(), field.data_type().clone());
+        TableSchema { columns: (1..).zip(columns).map(column).collect(), ..TableSchema::default() }
+    }
+
+    /// Its columns as fields.
+    pub fn fields(&self) -> Fields {
+        self.columns.iter().map(|column| Field::new(&column.name, column.data_type.clone(), true)).collect()
+    }
+
     /// True if it has a column of this name.
     pub fn has_column(&self, name: &str) -> bool {
         self.columns.iter().any(|column| column.name == name)
     }
-}
-
-fn write_type<S: Serializer>(data_type: &DataType, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(data_type)
-}
-
-fn read_type<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DataType, D::Error> {
-    String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
 }

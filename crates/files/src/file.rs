@@ -50,8 +50,8 @@ use highwater_connector::formats::FORMAT;
 use highwater_connector::options::joined;
 use highwater_connector::probe::Probe;
 use highwater_connector::{
-    Connector, ConnectorSpec, Context, DELIVERY, Gives, OptionSpec, Options, Polled, Preset, RowOrder, Sample, Sink,
-    SinkInput, Source, Split, SplitStart, Table, Takes,
+    Completion, Connector, ConnectorSpec, Context, DELIVERY, Gives, OptionSpec, Options, Polled, Preset, RowOrder,
+    Sample, Sink, SinkInput, Source, Split, SplitStart, Table, Takes,
 };
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
@@ -191,6 +191,14 @@ impl Connector for FileConnector {
 
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
         sample::columns(options, records, context)
+    }
+
+    fn complete_sample(&self, options: &Options, _: usize, _: &Context) -> Result<Completion> {
+        let columns = sample::partition_columns(options)?;
+        Ok(Completion {
+            sample: None,
+            options: columns.map(|names| (PARTITION.name.to_owned(), names)).into_iter().collect(),
+        })
     }
 }
 

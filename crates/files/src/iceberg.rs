@@ -13,6 +13,7 @@ mod alter;
 mod catalog;
 #[cfg(feature = "iceberg")]
 mod cleanup;
+mod conversion;
 #[cfg(feature = "iceberg")]
 mod deletes;
 #[cfg(feature = "iceberg")]

@@ -120,6 +120,23 @@ pub fn parts(data_type: &DataType) -> Vec<&FieldRef> {
     }
 }
 
+/// `field`, which is a time or a timestamp, with this many decimal places of seconds.
+pub fn with_precision(field: Field, digits: u8) -> Field {
+    DeclaredField { precision: Some(digits), ..DeclaredField::of(&field) }.on(field)
+}
+
+/// An ARRAY or a MAP like `data_type`, whose [`parts`] have these `types`.
+pub fn with_parts(data_type: &DataType, types: Vec<DataType>) -> DataType {
+    let retyped = parts(data_type).into_iter().zip(types).map(|(part, own)| Field::clone(part).with_data_type(own));
+    let retyped: Fields = retyped.collect();
+    match data_type {
+        DataType::Map(entries, is_sorted) => {
+            DataType::Map(Arc::new(Field::clone(entries).with_data_type(DataType::Struct(retyped))), *is_sorted)
+        }
+        _ => DataType::List(Arc::clone(&retyped[0])),
+    }
+}
+
 /// Gives the columns of `schema`, and the fields of their rows, their declared names.
 pub fn with_names(schema: &Schema) -> SchemaRef {
     let rename = |field: &FieldRef| match DeclaredField::of(field) {
@@ -168,7 +185,7 @@ pub(crate) fn is_inferred(field: &Field) -> bool {
 }
 
 /// True if the table with these `columns` has inferred them.
-pub(crate) fn has_inferred_columns(columns: &Schema) -> bool {
+pub fn has_inferred_columns(columns: &Schema) -> bool {
     columns.fields().iter().any(|field| is_inferred(field))
 }
 

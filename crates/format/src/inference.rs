@@ -7,20 +7,23 @@
 mod connect;
 mod csv;
 mod decoder;
+pub mod fields;
+pub mod following;
+pub mod growth;
+pub(crate) mod identity;
 mod json;
 mod kind;
+mod subject;
 mod values;
 
 pub use connect::is_avro_change;
 pub(crate) use decoder::InferredDecoder;
 pub use json::changed_row;
 pub use kind::Kind;
+pub use subject::{KEY_COLUMN, Subject, registered_columns};
 
-use crate::avro::messages::self_contained;
-use crate::schemas::{Language, RegisteredSchema};
 use crate::unmatched::list;
-use crate::{BYTE_ORDER_MARK, Format, avro, protobuf, warn_once};
-use arrow::datatypes::Fields;
+use crate::{BYTE_ORDER_MARK, Format, warn_once};
 use highwater_core::error::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,26 +48,13 @@ pub struct Usage {
     pub members: BTreeSet<String>,
     /// True if a table is in Parquet, whose VARIANT has no numbers of more than 38 digits.
     pub has_parquet: bool,
+    /// True if a field without a value is to be [`Kind::Null`], because it can get its column later.
+    pub awaits_values: bool,
 }
 
 impl Usage {
     fn computes_with(&self, name: &str) -> bool {
         self.computed.contains(&name.to_lowercase())
-    }
-}
-
-/// The columns of a record with this `schema` in Avro or Protobuf. `body` is the record after its schema id.
-///
-/// # Errors
-/// If the schema is in another language, or describes no record.
-pub fn registered_columns(schema: &RegisteredSchema, body: &[u8]) -> Result<Fields> {
-    match schema.language {
-        Language::Avro => {
-            let text = self_contained(schema)?;
-            avro::inference::columns_of(&text, is_avro_change(&text), true)
-        }
-        Language::Protobuf => protobuf::inference::registered_columns(schema, body),
-        Language::Json | Language::Other => Err(Error::invalid("the schema is neither in Avro nor in Protobuf")),
     }
 }
 

@@ -186,7 +186,7 @@ impl JsonDecoder {
 }
 
 /// The names and values of the fields of `object`, as far as it is one.
-pub(crate) fn fields_of(object: &str) -> Vec<(Cow<'_, str>, &str)> {
+pub fn fields_of(object: &str) -> Vec<(Cow<'_, str>, &str)> {
     let mut fields = Vec::new();
     let _ = Scanner::new(object).object(|name, value| {
         fields.extend(unquoted(name).ok().map(|name| (name, value)));

@@ -294,9 +294,11 @@ impl Format {
         }
         let encoder = self.with_avro_scalars(schema)?.own_encoder(schema)?;
         let encoder: Box<dyn Encode> = match (self, self.registry()) {
-            (Format::Json(_), Some(registry)) => Box::new(FramedEncoder::new(encoder, schema, registry)),
+            (Format::Json(settings), Some(registry)) => {
+                Box::new(FramedEncoder::new(encoder, schema, registry, Some(settings.clone())))
+            }
             (Format::DebeziumJson(_), Some(registry)) => {
-                Box::new(FramedEncoder::new(encoder, &debezium::events::envelope(schema), registry))
+                Box::new(FramedEncoder::new(encoder, &debezium::events::envelope(schema), registry, None))
             }
             _ => encoder,
         };

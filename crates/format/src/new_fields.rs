@@ -38,6 +38,13 @@ pub(crate) fn decode(decoder: &mut dyn Decode, records: &BinaryArray) -> Result<
     rows.inspect(|_| note(noted.paths.into_iter(), noted.values))
 }
 
+/// Calls `read`, which decodes records, and also returns whether they have values in new fields. These are not reported.
+pub fn detect<T>(read: impl FnOnce() -> T) -> (T, bool) {
+    let before = NOTED.take();
+    let result = read();
+    (result, NOTED.replace(before).values > 0)
+}
+
 /// Calls `read`, which decodes records of `table`. Also returns the number of values in new fields, and warns once of each such field.
 pub fn count<T>(table: &str, read: impl FnOnce() -> T) -> (T, u64) {
     NOTED.set(Noted::default());

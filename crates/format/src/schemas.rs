@@ -6,7 +6,9 @@
 
 pub mod glue;
 pub(crate) mod guids;
+pub(crate) mod readers;
 
+use crate::column_mapping::with_advice;
 use crate::conversion::scalar::format_uuid;
 use arrow::array::BinaryArray;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -45,6 +47,9 @@ pub struct RegisteredSchema {
     pub references: Vec<(String, String)>,
 }
 
+/// A version of a subject, and its id.
+pub type Version = (u32, Arc<RegisteredSchema>);
+
 /// The name of a schema in all contexts and registries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Guid(pub u128);
@@ -76,6 +81,15 @@ pub trait SchemaRegistry: Send + Sync {
     /// # Errors
     /// If the schema is not registered and may not be, or is incompatible with earlier ones of the subject.
     fn id_of(&self, subject: &str, schema: &RegisteredSchema) -> Result<u32>;
+    /// Returns the version of `subject` that has `age` newer ones, with its id; None if there is no such version. It is the same in each
+    /// call. Errors as in [`SchemaRegistry::schema`].
+    fn version(&self, _subject: &str, _age: usize) -> Result<Option<Version>> {
+        Ok(None)
+    }
+    /// True if the table names the only [version](SchemaRegistry::version) that it reads and writes with.
+    fn is_pinned(&self) -> bool {
+        false
+    }
     /// True if messages have the wire format of AWS Glue, which names each schema by a GUID.
     fn is_glue(&self) -> bool {
         false
@@ -143,6 +157,51 @@ impl Registry {
             return self.schemas.schema_of_subject(id, &self.subject_of(""));
         }
         self.schemas.schema(id)
+    }
+
+    /// The subject that has the schemas of messages of type `record`, if there is one. Producers may follow another strategy than the table.
+    pub(crate) fn find_subject(&self, record: &str) -> Result<Option<String>> {
+        use SubjectNameStrategy::*;
+        for naming in [self.naming, TopicRecordName, RecordName] {
+            let lacks_part =
+                (naming != RecordName && self.topic.0.is_empty()) || (naming != TopicName && record.is_empty());
+            if lacks_part && self.subject.is_none() && !self.schemas.is_pinned() {
+                continue;
+            }
+            let subject = Registry { naming, ..self.clone() }.subject_of(record);
+            if self.schemas.version(&subject, 0)?.is_some() {
+                return Ok(Some(subject));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The newest schema for messages of type `record`, which is empty if it is not known.
+    pub fn newest(&self, record: &str) -> Result<Option<Version>> {
+        self.find_subject(record)?.map_or(Ok(None), |subject| self.schemas.version(&subject, 0))
+    }
+
+    /// Chooses how messages of type `record` are written: with the table's `own` schema if the registry has or takes that, and else
+    /// with the newest one of the subject, which `adopt` fits the table's columns to.
+    pub(crate) fn choose_writer<T>(
+        &self,
+        record: &str,
+        own: impl FnOnce() -> Result<T>,
+        adopt: impl FnOnce(&Version) -> Result<T>,
+    ) -> Result<T> {
+        let refusal = match (!self.schemas.is_pinned()).then(own) {
+            Some(Err(error)) if error.kind() == ErrorKind::Invalid => error,
+            Some(result) => return result,
+            None => Error::invalid("the registry has no schema with the table's 'schema.registry.id'").external(),
+        };
+        let subject = self.subject_of(record);
+        let Some(version) = self.schemas.version(&subject, 0)? else { return Err(refusal) };
+        adopt(&version).map_err(|misfit| {
+            let error = Error::invalid(format!("{refusal}, and its columns do not fit schema {}: {misfit}", version.0));
+            let remedies =
+                [misfit.advice().or(Some("declare the columns as that schema has its fields")), refusal.advice()];
+            error.external().help(Vec::from_iter(remedies.into_iter().flatten()).join("; or "))
+        })
     }
 
     /// Returns the id of `schema`, with which messages of type `record` are written.
@@ -235,7 +294,7 @@ impl<T> SchemaCache<T> {
         records: &BinaryArray,
         registry: &Registry,
         language: Language,
-        make: impl Fn(u32, &RegisteredSchema) -> Result<T, String>,
+        make: impl Fn(u32, &RegisteredSchema) -> Result<T>,
     ) -> Result<()> {
         self.missing.clear();
         let mut last = None;
@@ -257,9 +316,10 @@ impl<T> SchemaCache<T> {
                 }
                 Err(error) => return Err(error.within(format!("schema {id}"))),
             };
-            let made = match found.language == language {
-                true => make(id, &found).map_err(|reason| format!("schema {id}: {reason}")),
-                false => Err(format!("schema {id} is not in {language:?}")),
+            let made = match (found.language == language).then(|| make(id, &found)) {
+                Some(Err(error)) if error.kind() == ErrorKind::Unavailable => return Err(error),
+                Some(made) => made.map_err(|error| format!("schema {id}: {}", with_advice(error))),
+                None => Err(format!("schema {id} is not in {language:?}")),
             };
             self.made.insert(id, made);
         }

@@ -14,6 +14,7 @@
 //! with their place.
 
 mod brokers;
+mod catalog;
 pub mod client;
 mod config;
 #[doc(hidden)]
@@ -50,12 +51,14 @@ pub use sink::KafkaSink;
 pub use source::KafkaSource;
 
 use highwater_connector::aws::{self, CredentialChain};
+use highwater_connector::catalog::Catalog;
 use highwater_connector::google;
 use highwater_connector::options::joined;
 use highwater_connector::{
-    Connector, ConnectorSpec, Context, OptionSpec, Options, Sample, Sink, SinkInput, Source, Table,
+    Completion, Connector, ConnectorSpec, Context, OptionSpec, Options, Sample, Sink, SinkInput, Source, Table,
 };
 use highwater_core::error::Result;
+use sample::Sampler;
 use std::sync::Arc;
 
 /// Options of the connector, without those of its formats.
@@ -84,6 +87,7 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
     &record::KEY_PREFIX,
     &record::VALUE_INCLUDE,
     &record::CHANGELOG,
+    &highwater_connector::catalog::TABLE_VERSION,
     &sink::PARTITIONER,
     &sink::keys::KEY_PARTITIONS,
     &sink::COMPRESSION,
@@ -128,7 +132,15 @@ impl Connector for Kafka {
     }
 
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
-        sample::of_table(options, records, None, context)
+        Sampler { options, aws: None, context }.first_topic(records)
+    }
+
+    fn complete_sample(&self, options: &Options, records: usize, context: &Context) -> Result<Completion> {
+        Sampler { options, aws: None, context }.all_topics(records)
+    }
+
+    fn open_catalog(&self, options: &Options, context: &Context) -> Result<Option<Arc<dyn Catalog>>> {
+        Ok(Some(Arc::new(catalog::TopicCatalog::new(options, None, context)?)))
     }
 }
 
@@ -148,6 +160,14 @@ impl Connector for KafkaConnector {
     }
 
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
-        sample::of_table(options, records, Some(self.aws_credentials), context)
+        Sampler { options, aws: Some(self.aws_credentials), context }.first_topic(records)
+    }
+
+    fn complete_sample(&self, options: &Options, records: usize, context: &Context) -> Result<Completion> {
+        Sampler { options, aws: Some(self.aws_credentials), context }.all_topics(records)
+    }
+
+    fn open_catalog(&self, options: &Options, context: &Context) -> Result<Option<Arc<dyn Catalog>>> {
+        Ok(Some(Arc::new(catalog::TopicCatalog::new(options, Some(self.aws_credentials), context)?)))
     }
 }

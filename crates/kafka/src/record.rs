@@ -499,6 +499,10 @@ impl RecordBuffer {
 }
 
 impl Parts {
+    pub(crate) fn values(&self) -> &BinaryArray {
+        &self.values
+    }
+
     /// The value of record `at`; none for a tombstone.
     pub(crate) fn value(&self, at: usize) -> Option<Vec<u8>> {
         (at < self.values.len() && self.values.is_valid(at)).then(|| self.values.value(at).to_vec())

@@ -55,6 +55,10 @@ impl MetadataClient {
         Ok(client)
     }
 
+    pub(crate) fn consumer(&self) -> &BaseConsumer<ClientMonitor> {
+        &self.consumer
+    }
+
     /// See [`ClusterClient::request`].
     pub(crate) fn request<T>(
         &self,

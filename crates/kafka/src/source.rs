@@ -9,6 +9,7 @@ mod consumers;
 mod exclusions;
 mod feed;
 pub(crate) mod follow;
+pub(crate) mod growth;
 mod overlap;
 mod prefetch;
 mod reread;
@@ -29,14 +30,16 @@ use arrow::datatypes::SchemaRef;
 use exclusions::Exclusions;
 use feed::Feed;
 use follow::{COMMIT, GroupFollower};
+use growth::InferredTable;
 use highwater_connector::bad::OnError;
+use highwater_connector::catalog::TABLE_VERSION;
 use highwater_connector::own_topics::{OwnTopics, WrittenTopics};
 use highwater_connector::probe::Probe;
 use highwater_connector::{
     Context, Follower, Gives, OptionSpec, Options, Preset, Source, Split, SplitStart, Table, Takes,
 };
 use highwater_core::error::poison::lock;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Rewind;
 use highwater_format::bad_records::OnBad;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -48,7 +51,7 @@ use split::KafkaSplit;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 pub(crate) const STARTUP_MODE: OptionSpec = OptionSpec::reading(
     "scan.startup.mode",
@@ -118,6 +121,10 @@ pub struct KafkaSource {
     columns: Vec<usize>,
     schema: SchemaRef,
     on_bad: OnBad,
+    /// Set if the columns were inferred, and can grow.
+    inferred: Option<Arc<InferredTable>>,
+    /// True for one of the topics that a mirror follows. A fault of the topic then ends only its splits, when they are read.
+    is_mirrored: bool,
     /// Name of the table, and whether each checkpoint commits its offsets to a consumer group.
     table: String,
     commits: bool,
@@ -191,7 +198,10 @@ impl KafkaSource {
         let discovery_interval = discovery_interval(options, bound != Bound::Never)?;
         let layout = Layout::read_from(table)?;
         let schema = Arc::clone(layout.reader(columns)?.schema());
+        let is_mirrored = options.text(&TABLE_VERSION).is_some();
         Ok(KafkaSource {
+            inferred: InferredTable::of(table, is_mirrored)?.map(Arc::new),
+            is_mirrored,
             topics,
             exclusions: Mutex::default(),
             connection,
@@ -212,7 +222,10 @@ impl KafkaSource {
 
     /// The consumer group to which `pipeline` commits the table's offsets.
     fn group(&self, pipeline: &str) -> String {
-        self.connection.group().unwrap_or_else(|| format!("highwater.{pipeline}.{}", self.table))
+        // the topics of a mirror have one group
+        let mirror = self.table.split_once("_from_").filter(|_| self.is_mirrored);
+        let name = mirror.map_or(self.table.as_str(), |(mirror, _)| mirror);
+        self.connection.group().unwrap_or_else(|| format!("highwater.{pipeline}.{name}"))
     }
 
     /// True if the table's pattern matches `topic`, but it must not be read.
@@ -272,6 +285,15 @@ impl KafkaSource {
         context: &Context,
         with_requests: impl FnOnce(&ClusterRequests) -> Result<T>,
     ) -> Result<T> {
+        // The many topics of a mirror must not log in one by one. The shared client has no group, and counts open transactions.
+        if self.is_mirrored && self.bound == Bound::Never && !matches!(self.start, Start::Group { .. }) {
+            let client = MetadataClient::of(&self.connection, context)?;
+            *lock(&self.metadata_client) = Some(Arc::clone(&client));
+            return client.with_cluster(|cluster| {
+                let (consumer, brokers) = (client.consumer(), self.connection.address(context));
+                with_requests(&ClusterRequests { consumer, cluster: ClusterClient { ..*cluster }, brokers, context })
+            });
+        }
         let config = self.connection.client(context, READER_SETTINGS)?;
         let consumer = self.connection.consumer(&config, context)?;
         // one poll handles one event, and returns nothing after a log line: more events may wait
@@ -340,6 +362,22 @@ impl KafkaSource {
                 committed.iter().enumerate().map(start).collect::<Result<_>>()?
             }
             Start::Timestamp(millis) => at(*millis)?,
+            // the mirror has left the topic out for a while
+            Start::Offsets(offsets) if self.is_mirrored => {
+                let start = |((partition, low), high): ((&i32, &i64), &i64)| {
+                    let next = offsets.get(partition).filter(|next| *next <= high).unwrap_or(low);
+                    if next < low {
+                        warn!(
+                            topic,
+                            partition,
+                            lost = low - next,
+                            "kafka: records are gone; reading continues after them"
+                        );
+                    }
+                    *next.max(low)
+                };
+                partitions.iter().zip(&low).zip(&high).map(start).collect()
+            }
             Start::Offsets(offsets) => given(offsets, "scan.startup.specific-offsets")?,
         };
         let ends = match &self.bound {
@@ -527,13 +565,16 @@ impl Source for KafkaSource {
             };
             Ok(partitions.into_iter().zip(starts).map(share).collect())
         };
-        self.with_consumer(context, |requests| {
+        let found = self.with_consumer(context, |requests| {
             let of_topic = |topic: String| {
                 let ranges = new(&topic, requests).map_err(|error| error.within(format!("topic \"{topic}\"")))?;
                 Ok((topic, ranges))
             };
             names(grown.keys().cloned().map(of_topic).collect::<Result<_>>()?)
-        })
+        });
+        found.or_else(
+            |error| if self.is_mirrored && error.kind() == ErrorKind::Invalid { Ok(Vec::new()) } else { Err(error) },
+        )
     }
 
     fn describe(&self, split: &str) -> Option<String> {
@@ -558,9 +599,12 @@ impl Source for KafkaSource {
     }
 
     fn resume(&self, splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
-        match splits.is_empty() {
-            true => Ok(splits),
-            false => self.with_consumer(context, |requests| resumed(self, splits, accept_gap, requests)),
+        if splits.is_empty() {
+            return Ok(splits);
+        }
+        match self.with_consumer(context, |requests| resumed(self, splits.clone(), accept_gap, requests)) {
+            Err(error) if self.is_mirrored && error.kind() == ErrorKind::Invalid => Ok(splits),
+            resumed => resumed,
         }
     }
 
@@ -578,8 +622,13 @@ impl Source for KafkaSource {
     fn follower(&self, pipeline: &str) -> Option<Box<dyn Follower>> {
         self.commits.then(|| {
             let group = self.group(pipeline);
-            Box::new(GroupFollower { connection: self.connection.clone(), group, consumer: None, denied_at: None })
-                as Box<dyn Follower>
+            Box::new(GroupFollower {
+                connection: self.connection.clone(),
+                group,
+                consumer: None,
+                failed: Default::default(),
+                denied_at: None,
+            }) as Box<dyn Follower>
         })
     }
 

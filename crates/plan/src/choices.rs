@@ -4,6 +4,7 @@
 //! at the steps that the state was made for.
 
 use crate::Rules;
+use highwater_connector::catalog::KnownTable;
 use highwater_connector::table_status::TableStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +42,12 @@ pub struct Choices {
     /// The copies that their targets have refused, by their [digests](crate::mirrors::digest_of). Their tables are set aside.
     #[serde(skip)]
     pub refused_copies: BTreeMap<String, TableStatus>,
+    /// The definitions that the store has of mirrored topics and of tables that have grown, by name. Planning adds those of new topics.
+    #[serde(skip)]
+    pub known_tables: BTreeMap<String, KnownTable>,
+    /// The tables that a checkpoint has read without storing their columns. They get none that 0.4.0 would not have inferred.
+    #[serde(skip)]
+    pub released_tables: BTreeSet<String>,
     /// The columns that were inferred for tables, by name. Planning adds those of new tables, and drops those of tables that are gone.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, InferredColumns>,
@@ -75,6 +82,9 @@ pub struct InferredColumns {
     /// False if 0.4.0 inferred them. The state of such a table's queries has that release's meaning of two `AT TIME ZONE` in a row.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub after_0_4: bool,
+    /// The options that were inferred with them, such as the id of the reader schema.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, String>,
 }
 
 /// A column, or a nested part of its type.

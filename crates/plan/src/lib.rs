@@ -1057,6 +1057,11 @@ impl Plan {
         self.mirrors.iter().any(|mirror| mirror.declares(table))
     }
 
+    /// As [`Plan::is_of_mirror`], for the mirrors of topics.
+    pub fn is_of_topic_mirror(&self, table: &str) -> bool {
+        self.mirrors.iter().any(|mirror| mirror.catalog.infers_tables() && mirror.declares(table))
+    }
+
     /// Refuses step `id` if it cannot run.
     pub fn check_step(&self, id: StepId) -> Result<()> {
         let step = &self.steps[id];

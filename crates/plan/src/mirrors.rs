@@ -1,7 +1,7 @@
 //! The mirrors of a plan that follow the migrations of their databases (ADR 63).
 
 use highwater_connector::Sink;
-use highwater_connector::catalog::{Catalog, TABLE_VERSION, Versions};
+use highwater_connector::catalog::{Catalog, TABLE_VERSION, Versions, qualified};
 use highwater_connector::mirror_copy::MirrorCopy;
 use highwater_connector::schema_change::TableSchema;
 use highwater_core::error::Result;
@@ -85,7 +85,7 @@ impl Mirror {
                 (_, None) => "was dropped or renamed",
                 _ => "was altered",
             };
-            Some(format!("table {}.{} {event}", table.0, table.1))
+            Some(format!("table {} {event}", qualified(table)))
         })
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod discovery;
 pub(crate) mod follow;
 mod following;
 pub(crate) mod footprint;
+pub(crate) mod halts;
 pub(crate) mod inboxes;
 pub(crate) mod leftovers;
 pub(crate) mod logs;
@@ -310,6 +311,8 @@ struct Open {
     /// Stands in for the watermark until the split has one, so that a steady flow of new splits does not hold event time for ever.
     floor: Watermark,
     ended: bool,
+    /// True if it is not polled any more in this run, see [`halts`].
+    is_halted: bool,
     /// True if the source does not need to know of it once it has ended.
     is_obsolete: bool,
     /// True if it was idle in the last report.
@@ -629,6 +632,10 @@ impl Reader {
         }
         let last_row = self.local.context.clock.wall();
         let has_backlog = is_start && is_lookup_table(&self.local.plan, self.id);
+        let refusal = self.local.mode.checkpoints_to().and_then(|own| own.beginning.halted.get(&self.step.table));
+        if refusal.is_some() {
+            self.counters.set_table_status(refusal.cloned());
+        }
         let opened = |(assigned, split): (AssignedSplit, Box<dyn Split>)| Open {
             number: assigned.number,
             name: assigned.start.id().into(),
@@ -640,6 +647,7 @@ impl Reader {
             watermark: assigned.watermark,
             floor,
             ended: assigned.watermark == Watermark::END,
+            is_halted: refusal.is_some(),
             is_obsolete: false,
             is_idle: false,
             rows_in_epoch: 0,

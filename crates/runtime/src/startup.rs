@@ -17,6 +17,7 @@ use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
 use crate::sink::markers::forget_published;
 use crate::sink::unpublished::publish_all;
+use crate::source::halts::read_halted;
 use crate::source::leftovers::Leftovers;
 use crate::source::reservations::record_reservations;
 use crate::source::resumption::{Resumption, resume_sources};
@@ -109,6 +110,7 @@ fn execute(local: &Local, store: &Store, start: Start, options: &StartOptions) -
     };
     beginning.absent =
         resumption.choose_absent(&local.plan, store, beginning.manifest.as_ref(), &beginning.backfill)?;
+    beginning.halted = read_halted(&local.plan, store, beginning.generation)?;
     beginning.new_snapshots = &resumption.new_snapshots | &beginning.backfill.awaited_tables;
     Ok(beginning)
 }

@@ -151,8 +151,11 @@ pub fn settings_of(
 
 /// True if a table of `text` gets its columns from its data.
 pub fn has_inferred_tables(text: Text, connectors: &dyn Connectors) -> bool {
-    let is_inferred =
-        |kind: &Kind| matches!(kind, Kind::CreateTable(table) if table.query.is_none() && table.infers_columns());
+    let is_inferred = |kind: &Kind| match kind {
+        Kind::CreateTable(table) => table.query.is_none() && table.lacks_physical_columns(),
+        Kind::CreateMirror(mirror) => mirrors::is_of_topics(&mirror.from),
+        _ => false,
+    };
     nesting::with_stack(|| {
         include::expanded(text, connectors.folder()).map(|sql| {
             statements::parse(Text { sql: &sql, ..text }).iter().any(|statement| is_inferred(&statement.kind))
@@ -187,7 +190,8 @@ fn planned(
         plan_with_fallback(&|attempt| plan_statements(text, scope, overrides, choices, connectors, samples, attempt))
     })?;
     if let Some(plan) = &mut script.plan {
-        plan.choices.has_new_columns |= plan.choices.columns != choices.columns;
+        plan.choices.has_new_columns |=
+            plan.choices.columns != choices.columns || plan.choices.known_tables != choices.known_tables;
         plan.warnings.extend(warning);
     }
     Ok(script)

@@ -10,6 +10,7 @@ use highwater_checkpoint::manifest::{Manifest, SplitState, StepState, Targets};
 use highwater_checkpoint::object::ObjectRef;
 use highwater_checkpoint::sink_keys::{RecentKeys, SinkKeys};
 use highwater_checkpoint::spilled::SpilledState;
+use highwater_connector::table_status::TableStatus;
 use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
 use highwater_plan::state::Migration;
 use highwater_plan::{Plan, SourceStep, StepId};
@@ -52,6 +53,8 @@ pub struct Beginning {
     pub new_snapshots: BTreeSet<String>,
     /// The sources that take their snapshots while the others go on, each with the source whose connection it then joins.
     pub absent: BTreeMap<StepId, StepId>,
+    /// The mirrored topics that are not read, because their copies have refused a row in the generation before.
+    pub halted: BTreeMap<String, TableStatus>,
     /// The targets of the run's sinks.
     pub targets: Targets,
     /// How new steps get their past.

@@ -2,13 +2,13 @@
 
 use crate::backfill::Resyncs;
 use crate::backfill::sink_keys::can_replace_contents;
-use crate::changed_sinks::forget_delivery;
+use crate::changed_sinks::{forget_delivery, has_unpublished};
 use crate::tables::AWAITED_SNAPSHOT;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::schemas::{CopyStatus, StoredCopies, StoredCopy};
 use highwater_checkpoint::store::Store;
 use highwater_connector::SplitStart;
-use highwater_connector::catalog::Rename;
+use highwater_connector::catalog::{Rename, qualified};
 use highwater_connector::schema_change::{ColumnSchema, Difference, Resync, SchemaChange, TableSchema};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Watermark;
@@ -105,9 +105,9 @@ impl ChangedSchemas {
             for table in &tables {
                 found
                     .compare(table, &renames, manifest.as_deref_mut())
-                    .map_err(|error| error.within(format!("table {}.{}", table.table.0, table.table.1)))?;
+                    .map_err(|error| error.within(format!("table {}", qualified(&table.table))))?;
             }
-            found.abandon_others(mirror, &tables);
+            found.abandon_others(mirror, &tables, manifest.as_deref());
         }
         found.forget_oldest();
         Ok(found)
@@ -240,16 +240,25 @@ impl ChangedSchemas {
     }
 
     /// Notes the copies of `mirror` that are not among its `tables` any more.
-    fn abandon_others(&mut self, mirror: &Mirror, tables: &[Planned]) {
+    fn abandon_others(&mut self, mirror: &Mirror, tables: &[Planned], manifest: Option<&Manifest>) {
         let mut drops = Vec::new();
-        for copy in self.now.copies.values_mut() {
+        for (step, copy) in &mut self.now.copies {
             if !mirror.declares(&copy.source) || mirror.schemas.contains_key(&copy.source) {
                 continue;
             }
             let (schema, name) = &copy.table;
             if copy.status == CopyStatus::Written {
-                info!("table {schema}.{name} is no longer copied into '{}'", copy.target);
+                info!("table {} is no longer copied into '{}'", qualified(&copy.table), copy.target);
                 copy.status = CopyStatus::Abandoned;
+                let positions = splits_of(manifest, &copy.source);
+                if mirror.catalog.infers_tables() && manifest.is_some_and(|manifest| has_unpublished(manifest, step)) {
+                    warn!(
+                        "the last rows of {} may not be in its copy, so it is read again when it returns, which repeats rows",
+                        qualified(&copy.table)
+                    );
+                } else if mirror.catalog.infers_tables() && !positions.is_empty() {
+                    copy.positions = positions;
+                }
             }
             let is_dropped = (mirror.is_wanted)(schema, name, true) && !mirror.versions.contains_key(&copy.table);
             let is_free = || tables.iter().all(|table| !table.sink.target.has_name(&copy.target));
@@ -352,6 +361,9 @@ fn find_difference(stored: &StoredCopy, table: &Planned, renames: &[Rename], spl
     let permit = |change: SchemaChange| match change {
         SchemaChange::DropColumn(_) if !table.mirror.drops => None,
         // No snapshot would bring the values back.
+        SchemaChange::ChangeType(column) if table.mirror.catalog.infers_tables() => {
+            Some(SchemaChange::ConvertColumn(column))
+        }
         SchemaChange::ChangeType(column) if !table.can_resync() => Some(SchemaChange::WidenColumn(column)),
         other => Some(other),
     };

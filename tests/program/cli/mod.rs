@@ -9,5 +9,6 @@ mod memory;
 mod memory_budget;
 mod metrics;
 mod processes;
+mod schemas;
 mod shell;
 mod text_files;

@@ -2,6 +2,7 @@
 
 mod debezium;
 mod logins;
+mod subjects;
 
 use crate::support::kafka::{self, ClosedPort};
 use crate::support::pipeline::{Shape, run_with, sorted};

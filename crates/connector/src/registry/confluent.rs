@@ -7,10 +7,11 @@ use crate::retry::{Failure, describe};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::{Clock, SystemClock};
+use highwater_format::protobuf::imports_of;
 use highwater_format::schemas::{Language, RegisteredSchema};
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Pause between two requests for a schema that may be new.
@@ -26,6 +27,8 @@ pub(super) struct Confluent {
     preferred: AtomicUsize,
     authorities: Authorities,
     login: Login,
+    /// True once a schema was looked up in vain.
+    has_missed: AtomicBool,
     clock: SystemClock,
 }
 
@@ -49,9 +52,20 @@ fn context_of(subject: &str) -> &str {
     subject.strip_prefix(":.").and_then(|rest| rest.find(':')).map_or("", |end| &subject[..end + ":.:".len()])
 }
 
+fn id_in(response: &Value) -> Option<u32> {
+    response["id"].as_u64().and_then(|id| u32::try_from(id).ok())
+}
+
 impl Confluent {
     pub(super) fn new(nodes: Vec<Url>, authorities: Authorities, login: Login) -> Self {
-        Confluent { nodes, preferred: AtomicUsize::new(0), authorities, login, clock: SystemClock::default() }
+        Confluent {
+            nodes,
+            preferred: AtomicUsize::new(0),
+            authorities,
+            login,
+            has_missed: AtomicBool::new(false),
+            clock: SystemClock::default(),
+        }
     }
 
     pub(super) fn place(&self) -> String {
@@ -243,39 +257,88 @@ impl Confluent {
         Ok(found)
     }
 
-    /// The id of `schema` under `subject`. With `registers` a missing one is added.
+    /// The id of the version of `subject` that has `age` newer ones.
+    pub(super) fn id_of_version(&self, subject: &str, age: usize) -> Result<Option<u32>> {
+        let get = |path: &[&str]| {
+            Ok::<_, Error>(match self.request(Request { path, ..Request::default() })? {
+                Response::Found(response) => response,
+                Response::Refused(..) => Value::Null,
+            })
+        };
+        let mut number = "latest".to_owned();
+        if age > 0 {
+            let numbers = get(&["subjects", subject, "versions"])?;
+            let Some(older) = numbers.as_array().and_then(|all| all.iter().rev().nth(age)) else { return Ok(None) };
+            number = older.to_string();
+        }
+        Ok(id_in(&get(&["subjects", subject, "versions", &number])?))
+    }
+
+    /// The id of `schema` under `subject`. With `registers` a missing one is added, and so are the files that it imports.
     pub(super) fn id_of(&self, subject: &str, schema: &RegisteredSchema, registers: bool) -> Result<u32> {
-        let mut body = json!({ "schema": schema.text });
-        match schema.language {
+        let mut imported: Vec<Value> = Vec::new();
+        let references_of = |text: &str, imported: &[Value]| {
+            let names = if imported.is_empty() { Vec::new() } else { imports_of(text) };
+            Vec::from_iter(imported.iter().filter(|known| names.iter().any(|name| known["name"] == *name)).cloned())
+        };
+        // As with Confluent's serializers, the subject of an import is its name.
+        for (name, text) in &schema.references {
+            let subject = format!("{}{name}", context_of(subject));
+            let references = references_of(text, &imported);
+            let post = |registers| {
+                let response = self.post(&subject, schema.language, text, &references, registers);
+                response.map_err(|error| error.within(format!("import \"{name}\"")))
+            };
+            // only a lookup returns the version
+            let found = if registers { post(true).and_then(|_| post(false)) } else { post(false) }?;
+            imported.push(json!({ "name": name, "subject": subject, "version": found["version"] }));
+        }
+        let references = references_of(&schema.text, &imported);
+        let response = self.post(subject, schema.language, &schema.text, &references, registers)?;
+        id_in(&response).ok_or_else(|| Error::invalid("the registry returned no id for the schema"))
+    }
+
+    /// Looks the schema `text` up under `subject`, or `registers` it there.
+    fn post(
+        &self,
+        subject: &str,
+        language: Language,
+        text: &str,
+        references: &[Value],
+        registers: bool,
+    ) -> Result<Value> {
+        let mut body = json!({ "schema": text });
+        if !references.is_empty() {
+            body["references"] = references.into();
+        }
+        match language {
             Language::Protobuf => body["schemaType"] = "PROTOBUF".into(),
             Language::Json => body["schemaType"] = "JSON".into(),
             Language::Avro | Language::Other => {}
         }
         let path: &[&str] = if registers { &["subjects", subject, "versions"] } else { &["subjects", subject] };
         let call = Request { path, query: None, body: Some(&body) };
-        let id = match self.until_found(NEW_SCHEMA_TIMEOUT, || self.request(call))? {
-            Response::Found(response) => response["id"].as_u64().and_then(|id| u32::try_from(id).ok()),
+        // A sink that writes with its subject's schema misses its own in each worker, and waits for it only the first time.
+        let timeout = if self.has_missed.load(Ordering::Relaxed) { Duration::ZERO } else { NEW_SCHEMA_TIMEOUT };
+        match self.until_found(timeout, || self.request(call))? {
+            Response::Found(response) => Ok(response),
             Response::Refused(StatusCode::NOT_FOUND, code, _) if !registers => {
+                self.has_missed.store(true, Ordering::Relaxed);
                 let what = if code == 40401 {
                     "there is no such subject"
                 } else {
                     "the table's schema is not registered under this subject"
                 };
-                return Err(self.with_known_subjects(Error::invalid(what).external(), subject));
+                Err(self.with_known_subjects(Error::invalid(what).external(), subject))
             }
             Response::Refused(StatusCode::CONFLICT, _, words) => {
-                return Err(Error::invalid(format!(
-                    "the table's schema is incompatible with those of the subject: {words}"
-                ))
-                .help("change the columns to be compatible, or change the subject's compatibility level"));
+                Err(Error::invalid(format!("the table's schema is incompatible with those of the subject: {words}"))
+                    .help("change the columns to be compatible, or change the subject's compatibility level"))
             }
             Response::Refused(status, code, words) => {
-                return Err(
-                    Error::invalid(format!("the registry rejects the schema: {status}, {code}: {words}")).external()
-                );
+                Err(Error::invalid(format!("the registry rejects the schema: {status}, {code}: {words}")).external())
             }
-        };
-        id.ok_or_else(|| Error::invalid("the registry returned no id for the schema"))
+        }
     }
 
     /// Adds advice to `error`, which is about `subject`.

@@ -1,6 +1,6 @@
 //! The requests of AWS Glue's schema registry. A version of a schema has a UUID, and no number; a subject is called a schema there.
 
-use super::{REQUEST_TIMEOUT, RETRY, read_body};
+use super::{REQUEST_TIMEOUT, RETRY, parse_guid, read_body};
 use crate::aws::{self, Identity};
 use crate::certificates::Authorities;
 use crate::cloud::Host;
@@ -128,6 +128,22 @@ impl Glue {
         Ok(Some(RegisteredSchema { language, text: text.to_owned(), references: Vec::new() }))
     }
 
+    /// The UUID of the version of `subject` that has `age` newer ones.
+    pub(super) fn guid_of_version(&self, subject: &str, age: usize) -> Result<Option<Guid>> {
+        let get = |number: Value| {
+            let schema = json!({ "RegistryName": self.name, "SchemaName": subject });
+            let request = json!({ "SchemaId": schema, "SchemaVersionNumber": number });
+            self.call("GetSchemaVersion", &request).map(Result::unwrap_or_default)
+        };
+        let mut version = get(json!({ "LatestVersion": true }))?;
+        if age > 0 {
+            let newest = version["VersionNumber"].as_u64().unwrap_or_default();
+            let Some(number) = newest.checked_sub(age as u64).filter(|number| *number > 0) else { return Ok(None) };
+            version = get(json!({ "VersionNumber": number }))?;
+        }
+        Ok(version["SchemaVersionId"].as_str().and_then(parse_guid))
+    }
+
     /// The UUID of `schema` among the versions of `subject`. With `registers` a missing one is added.
     pub(super) fn guid_of(&self, subject: &str, schema: &RegisteredSchema, registers: bool) -> Result<Guid> {
         let request = json!({ "SchemaId": { "RegistryName": self.name, "SchemaName": subject }, "SchemaDefinition": schema.text });
@@ -167,12 +183,11 @@ impl Glue {
     /// The UUID of `version`, once Glue has found it compatible with the earlier ones.
     fn when_available(&self, mut version: Value) -> Result<Guid> {
         let id = version["SchemaVersionId"].as_str().unwrap_or_default().to_owned();
-        let guid = u128::from_str_radix(&id.replace('-', ""), 16)
-            .map_err(|_| Error::invalid("the registry returned no id for the schema"))?;
+        let guid = parse_guid(&id).ok_or_else(|| Error::invalid("the registry returned no id for the schema"))?;
         let start = self.clock.monotonic();
         loop {
             match version["Status"].as_str().or(version["SchemaVersionStatus"].as_str()) {
-                Some("AVAILABLE") => return Ok(Guid(guid)),
+                Some("AVAILABLE") => return Ok(guid),
                 Some("FAILURE") => {
                     return Err(Error::invalid("the table's schema is incompatible with the earlier versions")
                         .help("change the columns to be compatible, or change the schema's compatibility mode"));

@@ -3,7 +3,7 @@
 use super::creation::Creation;
 use highwater_connector::schema_change::type_names::{can_stand_for, is_wider};
 use highwater_connector::schema_change::{Evolution, SchemaChange};
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::declared::same_name;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +31,8 @@ pub trait Ddl {
     /// The columns of `table`; none if it is missing.
     fn columns(&mut self, table: &str) -> Result<Vec<ExistingColumn>>;
     fn run(&mut self, statement: &str) -> Result<()>;
+    /// True if `query` has a row.
+    fn finds(&mut self, query: &str) -> Result<bool>;
     fn rename_table_statement(&self, from: &str, to: &str) -> Result<String>;
     /// The clause of ALTER TABLE that changes a column's type. Unless it `converts`, the column has no values.
     fn retype_clause(&self, column: &ExistingColumn, type_name: &str, converts: bool) -> String;
@@ -110,6 +112,7 @@ impl Alteration<'_> {
                 Ok(())
             }
             SchemaChange::ChangeType(name) => self.change_type(name),
+            SchemaChange::ConvertColumn(name) => self.convert_exactly(name),
             _ => self.alter(self.column_clause(change)),
         }
     }
@@ -156,6 +159,25 @@ impl Alteration<'_> {
         } else {
             self.convert(name)
         }
+    }
+
+    fn convert_exactly(&mut self, name: &str) -> Result<()> {
+        let types = self.find(name).zip(self.wanted.type_of(name));
+        let Some((column, wanted)) = types.filter(|(column, wanted)| !can_stand_for(&column.type_name, wanted)) else {
+            return Ok(());
+        };
+        if column.type_name.starts_with("bigint") && !wanted.ends_with("[]") && wanted.starts_with("double") {
+            let (table, column) = (self.ddl.quote_table(self.table)?, self.ddl.quote_column(&column.name));
+            let limit = 1_i64 << f64::MANTISSA_DIGITS;
+            if self
+                .ddl
+                .finds(&format!("SELECT 1 FROM {table} WHERE {column} NOT BETWEEN -{limit} AND {limit} LIMIT 1"))?
+            {
+                return Err(Error::data(format!("column \"{name}\" has integers that a DOUBLE would round"))
+                    .help("name the column in 'text-columns'"));
+            }
+        }
+        self.alter(self.conversion_clause(name, true))
     }
 
     /// Converts the values if the server can, so that readers have them until the snapshot is written.

@@ -62,6 +62,10 @@ impl Ddl for MysqlDdl {
         }
     }
 
+    fn finds(&mut self, query: &str) -> Result<bool> {
+        Ok(!self.0.query::<i64>(query, ())?.is_empty())
+    }
+
     fn rename_table_statement(&self, from: &str, to: &str) -> Result<String> {
         Ok(format!("RENAME TABLE {} TO {}", quoted(from), quoted(to)))
     }

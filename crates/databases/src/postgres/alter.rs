@@ -61,6 +61,10 @@ impl Ddl for PostgresDdl {
         }
     }
 
+    fn finds(&mut self, query: &str) -> Result<bool> {
+        Ok(!self.0.query(query, &[])?.is_empty())
+    }
+
     fn rename_table_statement(&self, from: &str, to: &str) -> Result<String> {
         let from = TableName::parse(from)?;
         let to = TableName::parse(to)?;
@@ -77,10 +81,14 @@ impl Ddl for PostgresDdl {
 
     fn retype_clause(&self, column: &ExistingColumn, type_name: &str, converts: bool) -> String {
         let name = quoted(&column.name);
-        format!(
-            "ALTER COLUMN {name} TYPE {type_name} USING {}::{type_name}",
-            if converts { name.as_str() } else { "NULL" }
-        )
+        let value = match (column.type_name.as_str(), type_name) {
+            _ if !converts => "NULL".to_owned(),
+            // a cast would read backslashes as escapes
+            ("text", "bytea") => format!("convert_to({name}, 'UTF8')"),
+            ("boolean", "bigint") => format!("{name}::integer"),
+            _ => name.clone(),
+        };
+        format!("ALTER COLUMN {name} TYPE {type_name} USING {value}::{type_name}")
     }
 
     fn allow_null_clause(&self, column: &ExistingColumn) -> String {

@@ -7,6 +7,7 @@ use super::read::{Projection, Selection, deleted_rows, read_rows};
 use super::schema::TableDefinition;
 use crate::file::upload::Parts;
 use crate::lake::TableLayout;
+use crate::lake::columns::convert_exactly;
 use crate::lake::evolution::SchemaEditor;
 use arrow::datatypes::Schema;
 use delta_kernel::SnapshotRef;
@@ -29,7 +30,8 @@ pub(super) fn next_actions(
 ) -> Result<Vec<Value>> {
     let present = declaration.definition(snapshot)?;
     let migrated = declaration.migrated(&present, changes)?;
-    let extended = declaration.extended(&migrated)?;
+    let converted = declaration.converted(&migrated, changes)?;
+    let extended = declaration.extended(&converted)?;
     // Nothing is changed in a table that would be refused.
     declaration.expected_layout(&extended)?;
     let now_ms = clock.wall() / 1000;
@@ -45,25 +47,27 @@ pub(super) fn next_actions(
     if next.needs_rewrite {
         let old = files()?;
         info!(table = log.storage.url(&log.directory), files = old.len(), "rewriting the table for its new definition");
-        let new = rewrite_all(log, snapshot, &old, declaration, &next, clock)?;
+        let new = rewrite_all(log, snapshot, &old, declaration, &next, converted.needs_rewrite, clock)?;
         actions.extend(old.iter().map(|file| file.remove_action(now_ms, false)));
         actions.extend(new.iter().map(|file| file.add_action(now_ms, false)));
     }
     Ok(actions)
 }
 
-/// Writes the rows of `files` with the types and the partitions of `next`.
+/// Writes the rows of `files` with the types and the partitions of `next`. If it `converts` columns, their values are checked first.
 fn rewrite_all(
     log: &Log,
     snapshot: &SnapshotRef,
     files: &[TableFile],
     declaration: &Declaration,
     next: &TableDefinition,
+    converts: bool,
     clock: &Arc<dyn Clock>,
 ) -> Result<Vec<TableFile>> {
     let columns = Arc::new(Schema::new(TableDefinition::of(snapshot)?.fields()?));
     let projection = Projection::new(log, snapshot, &columns)?;
-    let layout = Arc::new(declaration.layout_for_rewrite(snapshot, columns.fields(), next)?);
+    let given = if converts { Arc::new(Schema::new(next.fields()?)) } else { columns };
+    let layout = Arc::new(declaration.layout_for_rewrite(snapshot, given.fields(), next)?);
     let mut parts = Parts::new(Arc::clone(&layout) as _, Some(declaration.rolling.clone()), clock);
     let mut written = Vec::new();
     let mut upload =
@@ -71,7 +75,7 @@ fn rewrite_all(
     for file in files {
         let deleted = deleted_rows(log, file.add.deletion_vector.as_ref())?;
         read_rows(log, &projection, &file.add, &Selection::AllBut(&deleted), &mut |rows| {
-            parts.write(&rows)?;
+            parts.write(&if converts { convert_exactly(&rows, &given)? } else { rows })?;
             upload(&mut parts)
         })?;
     }

@@ -176,6 +176,13 @@ impl Declaration {
         Ok(table)
     }
 
+    /// The `present` table after the conversions among a mirror's `changes`.
+    pub fn converted(&self, present: &TableDefinition, changes: &[SchemaChange]) -> Result<TableDefinition> {
+        let mut table = present.clone();
+        self.table.convert(&mut table, &self.stored_binding(present)?, changes)?;
+        Ok(table)
+    }
+
     /// The `present` table with the declared fields, types and partitions.
     pub fn extended(&self, present: &TableDefinition) -> Result<TableDefinition> {
         let former = self.stored_binding(present)?;

@@ -214,6 +214,16 @@ impl SchemaEditor for TableDefinition {
         Ok(())
     }
 
+    fn convert(&mut self, path: &[usize], to: &DataType) -> Result<()> {
+        if !self.may_rewrite {
+            return Err(Error::invalid("a column needs another type, and the table's files cannot be written again")
+                .help("write the copy to a new table"));
+        }
+        *self.at(&self.pointer_to(path)) = delta_type(to)?;
+        self.needs_rewrite = true;
+        Ok(())
+    }
+
     fn insert(&mut self, parent: &[usize], index: usize, field: &Field) -> Result<()> {
         let field = struct_field(&field.clone().with_nullable(true))?;
         let text = field.to_string();

@@ -5,7 +5,8 @@ mod json;
 use super::file_split::FileSplit;
 use super::handle::FileHandle;
 use super::lines::encoding_error;
-use super::{COMPRESSION, ENCODING, FORMAT, PATH, SPLIT_BYTES, find, format_of, place_of, unreadable};
+use super::partition::unescape;
+use super::{COMPRESSION, ENCODING, FORMAT, PARTITION, PATH, SPLIT_BYTES, find, format_of, place_of, unreadable};
 use crate::storage::download::Download;
 use crate::storage::options::OPTIONS as STORE_OPTIONS;
 use crate::storage::{Location, is_url};
@@ -15,6 +16,7 @@ use highwater_core::error::{Error, Result};
 use highwater_format::inference::SampledFile;
 use highwater_format::parquet::Footer;
 use highwater_format::{FileFormat, Format, ReadAt, avro, csv};
+use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +50,28 @@ pub fn columns(options: &Options, records: usize, context: &Context) -> Result<S
         }
         FileFormat::Records(_) => Sample::Nameless,
     })
+}
+
+/// The value of option `partition.by` for a table that has none, if all its files are in directories such as `day=2026-01-01` with the
+/// same names. Those that its path spells out do not count.
+pub fn partition_columns(options: &Options) -> Result<Option<String>> {
+    let path = options.required(&PATH)?;
+    if options.is_given(&PARTITION) {
+        return Ok(None);
+    }
+    let files: Vec<String> = if is_url(path) {
+        find::objects(&Location::of(options, &PATH)?)?.into_iter().map(|object| object.key).collect()
+    } else {
+        find::files(path, |_| false)?.iter().map(|file| file.to_string_lossy().into_owned()).collect()
+    };
+    let names_of = |file: &String| {
+        let directories = file.rsplit('/').skip(1).filter(|directory| !path.split('/').any(|own| own == *directory));
+        let mut names = Vec::from_iter(directories.map_while(|directory| Some(unescape(directory.split_once('=')?.0))));
+        names.reverse();
+        names.join(";")
+    };
+    let mut names = BTreeSet::from_iter(files.iter().map(names_of));
+    Ok(names.pop_first().filter(|own| !own.is_empty() && names.is_empty()))
 }
 
 /// The first file of a table, and its name.

@@ -10,7 +10,7 @@ use arrow::datatypes::{self as arrow_types, DataType, Fields};
 use highwater_connector::schema_change::SchemaChange;
 use highwater_core::error::{Error, Result};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The binding that the table with `metadata` has for the sink.
 pub(super) fn stored_binding(declared: &DeclaredTable, metadata: &Metadata) -> Binding {
@@ -33,6 +33,8 @@ pub(super) struct Altered<'a> {
     last_column_id: i32,
     pub spec: Spec,
     pub binding: Binding,
+    /// By the new id of each converted field, its former id and type.
+    converted: BTreeMap<i32, (i32, Type)>,
 }
 
 impl<'a> Altered<'a> {
@@ -45,8 +47,10 @@ impl<'a> Altered<'a> {
             last_column_id: base.last_column_id,
             spec: base.spec(base.default_spec_id)?.clone(),
             binding: Binding::default(),
+            converted: BTreeMap::new(),
         };
         declared.migrate(&mut altered, &former, changes)?;
+        declared.convert(&mut altered, &former, changes)?;
         declared.extend(&mut altered, &former)?;
         altered.binding = declared.bind(&former, &altered.schema.written_fields());
         let actual = altered.spec.describe(&altered.schema);
@@ -68,7 +72,7 @@ impl<'a> Altered<'a> {
 
     /// The change that makes it so; none if the table fits already.
     pub fn into_change(self, declared: &DeclaredTable) -> Option<Change> {
-        let Altered { base, schema, last_column_id, spec, binding } = self;
+        let Altered { base, schema, last_column_id, spec, binding, .. } = self;
         let properties = [(declared.property(), binding.to_json())].into();
         let is_changed = schema.schema_id != base.current_schema_id || spec.spec_id != base.default_spec_id;
         is_changed.then_some(Change::Alter { schema, last_column_id, spec, properties })
@@ -101,16 +105,44 @@ impl<'a> Altered<'a> {
         Ok(())
     }
 
-    fn type_at(&mut self, path: &[usize]) -> &mut Type {
-        let column = &mut self.schema.fields[path[0]].kind;
-        path[1..].iter().fold(column, |kind, index| match kind {
-            Type::Nested(nested) => match nested.as_mut() {
-                Nested::Struct { fields } => &mut fields[*index].kind,
-                Nested::List { element, .. } => element,
-                Nested::Map { value, .. } => value,
-            },
-            Type::Primitive(_) => unreachable!("a path leads only through nested types"),
-        })
+    /// The columns with the ids and types that they have in the present files; none if nothing is converted.
+    pub fn before_conversion(&self) -> Option<Vec<Field>> {
+        fn revert((id, kind): (&mut i32, &mut Type), converted: &BTreeMap<i32, (i32, Type)>) {
+            match converted.get(id) {
+                Some(former) => (*id, *kind) = former.clone(),
+                None => parts_of(kind).into_iter().for_each(|part| revert(part, converted)),
+            }
+        }
+        let mut fields = self.schema.fields.clone();
+        fields.iter_mut().for_each(|field| revert((&mut field.id, &mut field.kind), &self.converted));
+        (!self.converted.is_empty()).then_some(fields)
+    }
+
+    /// The id and the type of the field at `path`.
+    fn field_at(&mut self, path: &[usize]) -> (&mut i32, &mut Type) {
+        let Field { id, kind, .. } = &mut self.schema.fields[path[0]];
+        path[1..].iter().fold((id, kind), |(_, kind), index| parts_of(kind).swap_remove(*index))
+    }
+
+    /// Refuses to replace the field with `id` if the table's files are arranged by it.
+    fn check_replaceable(&self, id: i32, name: &str) -> Result<()> {
+        let mut partition_fields = self.base.partition_specs.iter().flat_map(|spec| &spec.fields);
+        let orders = self.base.others.get("sort-orders").and_then(Value::as_array).into_iter().flatten();
+        let mut sort_fields = orders.filter_map(|order| order["fields"].as_array()).flatten();
+        if partition_fields.any(|by| by.source_id == id) || sort_fields.any(|by| by["source-id"] == id) {
+            return Err(cannot_remove(name));
+        }
+        Ok(())
+    }
+}
+
+/// The ids and types of the fields nested in `kind`.
+fn parts_of(kind: &mut Type) -> Vec<(&mut i32, &mut Type)> {
+    let Type::Nested(nested) = kind else { return Vec::new() };
+    match nested.as_mut() {
+        Nested::Struct { fields } => fields.iter_mut().map(|field| (&mut field.id, &mut field.kind)).collect(),
+        Nested::List { element_id, element, .. } => vec![(element_id, element)],
+        Nested::Map { key_id, key, value_id, value, .. } => vec![(key_id, key), (value_id, value)],
     }
 }
 
@@ -124,8 +156,23 @@ impl SchemaEditor for Altered<'_> {
     }
 
     fn widen(&mut self, path: &[usize], to: &DataType) -> Result<()> {
-        *self.type_at(path) = Type::from_arrow(to, &mut 0)?;
+        *self.field_at(path).1 = Type::from_arrow(to, &mut 0)?;
         Ok(())
+    }
+
+    fn convert(&mut self, path: &[usize], to: &DataType) -> Result<()> {
+        self.last_column_id += 1;
+        let new_id = self.last_column_id;
+        let (id, kind) = self.field_at(path);
+        let (old_id, old_type) =
+            (std::mem::replace(id, new_id), std::mem::replace(kind, Type::from_arrow(to, &mut 0)?));
+        let key = &mut self.schema.identifier_field_ids;
+        key.iter_mut().filter(|id| **id == old_id).for_each(|id| *id = new_id);
+        if to.is_floating() && key.contains(&new_id) {
+            key.clear();
+        }
+        self.converted.insert(new_id, (old_id, old_type));
+        self.check_replaceable(old_id, &self.schema.fields[path[0]].name)
     }
 
     fn insert(&mut self, parent: &[usize], index: usize, field: &arrow_types::Field) -> Result<()> {
@@ -133,7 +180,7 @@ impl SchemaEditor for Altered<'_> {
         let field = Field::from_arrow(&optional, &mut self.last_column_id)?.remove(0);
         if parent.is_empty() {
             self.schema.fields.insert(index, field);
-        } else if let Type::Nested(nested) = self.type_at(parent)
+        } else if let Type::Nested(nested) = self.field_at(parent).1
             && let Nested::Struct { fields } = nested.as_mut()
         {
             fields.insert(index, field);
@@ -144,13 +191,7 @@ impl SchemaEditor for Altered<'_> {
     fn remove(&mut self, column: usize) -> Result<()> {
         self.allow_null(column);
         let Field { id, name, .. } = self.schema.fields.remove(column);
-        let mut partition_fields = self.base.partition_specs.iter().flat_map(|spec| &spec.fields);
-        let orders = self.base.others.get("sort-orders").and_then(Value::as_array).into_iter().flatten();
-        let mut sort_fields = orders.filter_map(|order| order["fields"].as_array()).flatten();
-        if partition_fields.any(|by| by.source_id == id) || sort_fields.any(|by| by["source-id"] == id) {
-            return Err(cannot_remove(&name));
-        }
-        Ok(())
+        self.check_replaceable(id, &name)
     }
 
     fn rename(&mut self, column: usize, name: &str) {

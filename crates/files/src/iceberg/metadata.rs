@@ -122,6 +122,8 @@ pub(super) enum Change {
     RemoveSnapshots(Vec<i64>),
     /// Removes the tags and branches with these names.
     RemoveReferences(Vec<String>),
+    /// Makes these changes in one commit, in order.
+    Together(Vec<Change>),
 }
 
 impl Metadata {
@@ -149,6 +151,50 @@ impl Metadata {
             return Err(damaged("its metadata lacks the current schema, or the snapshot of a branch or tag"));
         }
         Ok(Arc::new(self))
+    }
+
+    /// Does what a REST catalog does with `change`.
+    pub fn apply(&mut self, change: &Change) {
+        match change {
+            Change::AddSnapshot(snapshot, properties) => {
+                let snapshot_id = snapshot.snapshot_id;
+                self.last_updated_ms = self.last_updated_ms.max(snapshot.timestamp_ms);
+                self.last_sequence_number = snapshot.sequence_number;
+                self.next_row_id = snapshot.first_row_id.zip(snapshot.added_rows).map(|(first, added)| first + added);
+                self.current_snapshot_id = Some(snapshot_id);
+                self.refs.insert(MAIN.to_owned(), self.main_at(snapshot_id));
+                self.snapshot_log.push(SnapshotChange { snapshot_id, timestamp_ms: self.last_updated_ms });
+                self.snapshots.push(Arc::clone(snapshot));
+                self.properties.extend(properties.clone());
+            }
+            Change::Alter { schema, last_column_id, spec, properties } => {
+                self.current_schema_id = schema.schema_id;
+                self.last_column_id = *last_column_id;
+                self.default_spec_id = spec.spec_id;
+                self.properties.extend(properties.clone());
+                if self.schema_with_id(schema.schema_id).is_none() {
+                    self.schemas.push(schema.clone());
+                }
+                if self.spec(spec.spec_id).is_err() {
+                    self.partition_specs.push(spec.clone());
+                    self.others.insert("last-partition-id".to_owned(), self.last_partition_id().into());
+                }
+            }
+            Change::Together(changes) => changes.iter().for_each(|change| self.apply(change)),
+            Change::RemoveReferences(names) => self.refs.retain(|name, _| !names.contains(name)),
+            Change::RemoveSnapshots(ids) => {
+                let ids: HashSet<i64> = ids.iter().copied().collect();
+                self.snapshots.retain(|snapshot| !ids.contains(&snapshot.snapshot_id));
+                // with a gap in the log, a read as of a time would find the wrong snapshot
+                let last_removed = self.snapshot_log.iter().rposition(|change| ids.contains(&change.snapshot_id));
+                self.snapshot_log.drain(..last_removed.map_or(0, |last| last + 1));
+                for name in ["statistics", "partition-statistics"] {
+                    if let Some(Value::Array(files)) = self.others.get_mut(name) {
+                        files.retain(|file| file["snapshot-id"].as_i64().is_none_or(|id| !ids.contains(&id)));
+                    }
+                }
+            }
+        }
     }
 
     /// Fills in the fields that are optional in format version 1.

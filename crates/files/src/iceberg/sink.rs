@@ -6,6 +6,7 @@
 use super::alter::{can_promote, stored_binding};
 use super::catalog::Service;
 use super::cleanup::Cleanup;
+use super::conversion::rewrite_all;
 use super::deletes::{DeleteCache, deleted_positions, write_position_deletes, write_vectors};
 use super::layout::{Declaration, IcebergLayout};
 use super::manifest::{Content, Manifest, read_list};
@@ -97,7 +98,17 @@ impl IcebergFormat {
         // nothing is changed in a table that would be refused
         self.declaration.fit(table, None, &altered.schema, &altered.spec, &altered.binding)?;
         let truncation = if changes.contains(&SchemaChange::DeleteRows) { truncation(table, metadata)? } else { None };
-        Ok(truncation.or_else(|| altered.into_change(self.declared())))
+        let (former, binding) = (altered.before_conversion(), altered.binding.clone());
+        match (truncation.or_else(|| altered.into_change(self.declared())), former) {
+            (Some(alteration @ Change::Alter { .. }), Some(former)) => {
+                let mut next = metadata.clone();
+                next.apply(&alteration);
+                let next = Arc::new(next);
+                let snapshot = rewrite_all(metadata, &next, former, &self.declaration.layout(table, &next, &binding)?)?;
+                Ok(Some(Change::Together([alteration].into_iter().chain(snapshot).collect())))
+            }
+            (change, _) => Ok(change),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use arrow::row::{RowConverter, SortField};
 use highwater_core::batch::{Batch, batch_of, from_arrow, type_name};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::column_mapping::{ColumnMapping, renamed};
+use highwater_format::declared::mark_inferred;
 use highwater_format::{Missing, with_field_names};
 use std::sync::Arc;
 
@@ -192,6 +193,14 @@ pub fn convert_by_name(rows: &Batch, columns: &SchemaRef) -> Result<Batch> {
     let mapping = ColumnMapping::new(rows.schema_ref().fields(), columns, Missing::Null)?;
     let read = rows.project(mapping.reads()).map_err(from_arrow)?;
     mapping.apply(read.columns(), rows.num_rows()).map_err(|bad| Error::data(bad.reason))
+}
+
+/// As [`convert_by_name`], also from numbers to texts. A value that would be rounded is an error.
+pub fn convert_exactly(rows: &Batch, columns: &SchemaRef) -> Result<Batch> {
+    let mut marked = Vec::from_iter(columns.fields().iter().map(|field| Field::clone(field)));
+    marked.iter_mut().for_each(mark_inferred);
+    let converted = convert_by_name(rows, &Arc::new(Schema::new(marked)))?;
+    batch_of(Arc::clone(columns), converted.columns().to_vec(), rows.num_rows())
 }
 
 /// Gives `column` the type of `field`: as [`convert_by_name`] does, or else by a cast.

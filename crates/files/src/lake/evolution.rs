@@ -37,6 +37,8 @@ pub trait SchemaEditor {
     fn fields(&self) -> Result<Fields>;
     fn can_widen(&self, from: &DataType, to: &DataType) -> bool;
     fn widen(&mut self, path: &[usize], to: &DataType) -> Result<()>;
+    /// As [`SchemaEditor::widen`], to a type for which all files have to be written again.
+    fn convert(&mut self, path: &[usize], to: &DataType) -> Result<()>;
     /// Inserts an optional field with a new id, at `index` of the ROW at `parent`.
     fn insert(&mut self, parent: &[usize], index: usize, field: &Field) -> Result<()>;
     fn remove(&mut self, column: usize) -> Result<()>;
@@ -213,6 +215,18 @@ impl DeclaredTable {
         Ok(())
     }
 
+    /// Makes the conversions among `changes`. They follow the other ones, so columns have their new names.
+    pub fn convert(&self, schema: &mut dyn SchemaEditor, former: &Binding, changes: &[SchemaChange]) -> Result<()> {
+        let (declared, table) = (self.columns.fields(), schema.fields()?);
+        let links = former.renew(declared, &table).links;
+        for change in changes.iter().filter(|_| self.alters) {
+            let SchemaChange::ConvertColumn(name) = change else { continue };
+            let Some(index) = find(declared, name) else { continue };
+            convert_field(schema, &[], &declared[index], &links[index], &table)?;
+        }
+        Ok(())
+    }
+
     /// Adds and widens fields, and drops the NOT NULL that the declaration has lost. No value of the table changes.
     pub fn extend(&self, schema: &mut dyn SchemaEditor, former: &Binding) -> Result<()> {
         if !self.alters {
@@ -263,6 +277,27 @@ impl DeclaredTable {
         }
         Ok(())
     }
+}
+
+/// Converts the parts of a field among the `siblings` at `parent` that cannot take the values of `declared`.
+fn convert_field(
+    schema: &mut dyn SchemaEditor,
+    parent: &[usize],
+    declared: &Field,
+    link: &Link,
+    siblings: &[FieldRef],
+) -> Result<()> {
+    let Some(index) = link.find(siblings) else { return Ok(()) };
+    let (stored, path) = (&siblings[index], [parent, &[index]].concat());
+    if are_nested_alike(declared, stored) {
+        // The keys of a map cannot be altered.
+        let first = usize::from(matches!(stored.data_type(), DataType::Map(..)));
+        let mut parts = children(declared).into_iter().zip(&link.children).skip(first);
+        return parts.try_for_each(|(part, link)| convert_field(schema, &path, &part, link, &children(stored)));
+    }
+    let is_scalar = |field: &Field| !field.data_type().is_nested();
+    let converts = is_scalar(declared) && is_scalar(stored) && !can_keep(schema, declared, stored);
+    if converts { schema.convert(&path, declared.data_type()) } else { Ok(()) }
 }
 
 fn can_widen(schema: &dyn SchemaEditor, stored: &Field, to: &DataType) -> bool {

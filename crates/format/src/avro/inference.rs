@@ -3,6 +3,7 @@
 use crate::avro::schema::{Type, TypeId, Types};
 use crate::column_mapping::warn_not_inferred;
 use crate::conversion::path_of;
+use crate::inference::identity::with_aliases;
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use highwater_core::error::{Error, Result};
 
@@ -26,7 +27,7 @@ pub fn columns_of(schema: &str, by_connect_names: bool, has_instants: bool) -> R
 }
 
 /// The columns of the rows in a Debezium change event, if `fields` are those of one.
-fn changed_rows(fields: &Fields) -> Option<&Fields> {
+pub(crate) fn changed_rows(fields: &Fields) -> Option<&Fields> {
     fields.find("op")?;
     ["before", "after"].into_iter().find_map(|side| match fields.find(side)?.1.data_type() {
         DataType::Struct(row) => Some(row),
@@ -58,7 +59,9 @@ impl Inference<'_> {
                 for field in fields {
                     let own = path_of(path, &field.name);
                     match self.infer(field.kind, &own) {
-                        Some(data_type) => columns.push(Field::new(&field.name, data_type, true)),
+                        Some(data_type) => {
+                            columns.push(with_aliases(Field::new(&field.name, data_type, true), &field.aliases))
+                        }
                         None => warn_not_inferred(&own, types.display(field.kind)),
                     }
                     if path.is_empty() {

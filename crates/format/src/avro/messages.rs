@@ -1,10 +1,10 @@
 //! `avro` in records: one Avro value in each record, either bare or in Confluent's wire format.
 //!
 //! Reading: the writer schema is the one that the message names, or else that of the table: `avro.schema`, or the one that follows from its
-//! columns. Beside a registry, `avro.schema` is the reader schema, which gives aliases and defaults. Fields become columns as in
-//! [files](crate::avro), but one that the writer schema does not have is NULL. A message must end where its value does.
+//! columns. With a registry, the reader schema gives aliases and defaults: `avro.schema`, or else a version of the subject. Fields become
+//! columns as in [files](crate::avro), but one that neither schema gives a value is NULL. A message must end where its value does.
 //!
-//! Writing: by `avro.schema`, or by the schema that follows from the columns.
+//! Writing: by `avro.schema`, by the schema that follows from the columns, or by the newest one of the subject.
 
 use crate::avro::columns::{RowDecoder, Schemas};
 use crate::avro::derived::{derive, derive_without_defaults};
@@ -13,12 +13,15 @@ use crate::avro::schema::Types;
 use crate::avro::values::RowEncoder;
 use crate::column_mapping::{FROM_RECORDS, renamed, with_advice};
 use crate::messages::decode_grouped;
-use crate::schemas::{FRAME_BYTES, Language, RegisteredSchema, Registry, SchemaCache, frame, unsupported_schema};
+use crate::schemas::{
+    FRAME_BYTES, Language, RegisteredSchema, Registry, SchemaCache, frame, readers, unsupported_schema,
+};
 use crate::{BadRecord, Decode, Encode, first_bad, in_batches};
 use arrow::array::{Array, BinaryArray};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
+use serde_json::Value;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -52,6 +55,28 @@ pub fn self_contained(schema: &RegisteredSchema) -> Result<String> {
     whole.map(|whole| whole.to_string()).map_err(|reason| unsupported_schema("avro", reason))
 }
 
+/// False if `schema` describes another type than the one with the full name `record`. An empty name stands for any type.
+pub(crate) fn reads_records_of(schema: &RegisteredSchema, record: &str) -> bool {
+    let root: Value = serde_json::from_str(&schema.text).unwrap_or_default();
+    let Some(name) = root.get("name").filter(|_| !record.is_empty()) else { return true };
+    let mut names = root["aliases"].as_array().into_iter().flatten().chain([name]).filter_map(Value::as_str);
+    names.any(|name| name.rsplit('.').next() == record.rsplit('.').next())
+}
+
+fn types_of(schema: &RegisteredSchema) -> Result<Types> {
+    with_references(&schema.text, &schema.references).and_then(|whole| Types::of(&whole)).map_err(Error::data)
+}
+
+/// The version of the subject by which a table with `columns` reads the records of `writer`.
+fn reader_in_subject(registry: &Registry, writer: &Types, columns: &SchemaRef) -> Result<Option<Arc<Types>>> {
+    let record = writer.record_name().unwrap_or_default();
+    readers::choose(registry, record, columns, |version| {
+        let types = types_of(version).ok().filter(|_| reads_records_of(version, record))?;
+        let names = types.field_names();
+        Some((Arc::new(types), names))
+    })
+}
+
 /// Decodes the `records` with the indexes `members`, each after its first `prefix` bytes.
 fn decode_members(
     decoder: &RowDecoder,
@@ -69,8 +94,10 @@ fn decode_members(
 /// Decodes Avro messages into rows.
 pub struct AvroDecoder {
     registry: Option<Registry>,
+    /// All columns of the table, and those that are read.
+    table: SchemaRef,
     schema: SchemaRef,
-    /// The reader schema, if messages name their writer schemas and the table has one.
+    /// The table's `avro.schema`, if messages name their writer schemas.
     reader: Option<Arc<Types>>,
     readers: SchemaCache<RowDecoder>,
 }
@@ -93,7 +120,13 @@ impl AvroDecoder {
             // it may use types of the registry, and the records can be read without it
             reader = parsed.ok().map(Arc::new);
         }
-        Ok(AvroDecoder { registry: settings.registry.clone(), schema: projected, reader, readers })
+        Ok(AvroDecoder {
+            registry: settings.registry.clone(),
+            table: Arc::clone(schema),
+            schema: projected,
+            reader,
+            readers,
+        })
     }
 }
 
@@ -101,9 +134,16 @@ impl Decode for AvroDecoder {
     fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
         let Some(registry) = &self.registry else { return Ok(()) };
         self.readers.fetch(records, registry, Language::Avro, |_, found| {
-            let writer = Arc::new(Types::of(&with_references(&found.text, &found.references)?)?);
-            let schemas = Schemas { writer, reader: self.reader.clone(), takes_micros: false };
-            RowDecoder::new(&schemas, &self.schema, FROM_RECORDS).map_err(with_advice)
+            let writer = Arc::new(types_of(found)?);
+            let decoder = |reader| {
+                let schemas = Schemas { writer: Arc::clone(&writer), reader, takes_micros: false };
+                RowDecoder::new(&schemas, &self.schema, FROM_RECORDS)
+            };
+            match &self.reader {
+                Some(own) => decoder(Some(Arc::clone(own))),
+                // nobody has chosen this reader, so a default that does not fit its column makes no record bad
+                None => decoder(reader_in_subject(registry, &writer, &self.table)?).or_else(|_| decoder(None)),
+            }
         })
     }
 
@@ -130,30 +170,35 @@ fn parse(schema: &str) -> Result<Types> {
 /// Encodes rows as Avro messages.
 pub struct AvroEncoder {
     schema: SchemaRef,
+    record: String,
+    /// The table's own schemas, the preferred one first. The derived schema of earlier releases is used if the registry has only that.
+    own: Vec<Candidate>,
     /// The registry, until it has given the schema's id.
     registry: Option<Registry>,
-    record: String,
-    current: Version,
-    /// The derived schema of earlier releases. It is used if the registry has it, and does not take the current one.
-    former: Option<Version>,
+    /// True if the table may write with its subject's schema.
+    adopts: bool,
+    values: Arc<RowEncoder>,
     /// The bytes before each value.
     prefix: Vec<u8>,
 }
 
 /// A schema with its encoder.
-struct Version {
+struct Candidate {
     schema: RegisteredSchema,
-    values: RowEncoder,
+    values: Arc<RowEncoder>,
 }
 
 impl AvroEncoder {
     /// Makes an encoder for rows with the columns of `schema`, which carry their declarations. `named` has them under their declared names.
     pub fn new(schema: &SchemaRef, named: &SchemaRef, settings: &Settings) -> Result<Self> {
         let is_derived = settings.schema.is_none();
-        let version = |text: String, types: &Types| -> Result<Version> {
+        let candidate = |text: String, types: &Types| -> Result<Candidate> {
             // a derived schema has a coarser unit only for a time with fewer digits, and Flink's TIME has none by default
-            let values = RowEncoder::new(schema, types, is_derived.then_some(0))?;
-            Ok(Version { schema: RegisteredSchema { language: Language::Avro, text, references: Vec::new() }, values })
+            let values = Arc::new(RowEncoder::new(schema, types, is_derived.then_some(0))?);
+            Ok(Candidate {
+                schema: RegisteredSchema { language: Language::Avro, text, references: Vec::new() },
+                values,
+            })
         };
         let text = own_schema(schema, settings)?;
         let types = parse(&text)?;
@@ -165,45 +210,55 @@ impl AvroEncoder {
         }
         let record =
             types.record_name().ok_or_else(|| unsupported_schema("avro", "the schema is not a named Avro record"))?;
-        let mut former = None;
+        let mut own = vec![candidate(text, &types)?];
         if is_derived && settings.registry.is_some() {
-            let former_text = derive_without_defaults(named, &settings.record)?;
-            let types = parse(&former_text)?;
-            former = (former_text != text).then(|| version(former_text, &types)).transpose()?;
+            let former = derive_without_defaults(named, &settings.record)?;
+            if former != own[0].schema.text {
+                let types = parse(&former)?;
+                own.push(candidate(former, &types)?);
+            }
         }
         Ok(AvroEncoder {
             schema: Arc::clone(schema),
-            registry: settings.registry.clone(),
             record: record.to_owned(),
-            current: version(text, &types)?,
-            former,
+            values: Arc::clone(&own[0].values),
+            own,
+            registry: settings.registry.clone(),
+            adopts: is_derived,
             prefix: Vec::new(),
         })
     }
 
-    /// Asks `registry` for the id of the schema, and chooses the former schema if only that has one.
-    fn fetch_id(&mut self, registry: &Registry) -> Result<u32> {
-        let refusal = match registry.id_of(&self.record, &self.current.schema) {
-            Err(error) if error.kind() == ErrorKind::Invalid => error,
-            other => return other,
-        };
-        let Some(former) = self.former.take() else { return Err(refusal) };
-        let found = registry.id_of(&self.record, &former.schema);
-        if found.is_ok() {
-            self.current = former;
-        } else {
-            self.former = Some(former);
+    /// The id and the encoder of the first of the table's own schemas that `registry` has or takes.
+    fn find_own(&self, registry: &Registry) -> Result<(u32, Arc<RowEncoder>)> {
+        let mut refusal = None;
+        for Candidate { schema, values } in &self.own {
+            match registry.id_of(&self.record, schema) {
+                Err(error) if error.kind() == ErrorKind::Invalid => _ = refusal.get_or_insert(error),
+                id => return Ok((id?, Arc::clone(values))),
+            }
         }
-        found.map_err(|error| if error.kind() == ErrorKind::Invalid { refusal } else { error })
+        Err(refusal.expect("a table has a schema"))
+    }
+
+    fn choose_schema(&self, registry: &Registry) -> Result<(u32, Arc<RowEncoder>)> {
+        if !self.adopts && !registry.schemas.is_pinned() {
+            return self.find_own(registry);
+        }
+        registry.choose_writer(
+            &self.record,
+            || self.find_own(registry),
+            |(id, schema)| Ok((*id, Arc::new(RowEncoder::new(&self.schema, &types_of(schema)?, None)?))),
+        )
     }
 }
 
 impl Encode for AvroEncoder {
     fn encode(&mut self, rows: &Batch) -> Result<BinaryArray> {
-        if let Some(registry) = self.registry.clone() {
-            self.prefix = frame(self.fetch_id(&registry)?).to_vec();
-            self.registry = None;
+        if let Some(registry) = &self.registry {
+            let (id, values) = self.choose_schema(registry)?;
+            (self.prefix, self.values, self.registry) = (frame(id).to_vec(), values, None);
         }
-        self.current.values.encode(&renamed(rows, &self.schema)?, &self.prefix)
+        self.values.encode(&renamed(rows, &self.schema)?, &self.prefix)
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::avro::messages::Settings;
 use crate::declared::DeclaredField;
-use crate::schemas::{Guid, Language, RegisteredSchema, SchemaRegistry};
+use crate::schemas::{Guid, Language, RegisteredSchema, SchemaRegistry, Version};
 use arrow::datatypes::Schema;
 use highwater_core::error::{Error, Result};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ pub(crate) fn with_scalars(settings: &Settings, columns: &Schema) -> Result<Sett
 }
 
 /// The schema of a record whose only field `column` has the type `schema`; None if `schema` is a record or may be one.
-fn wrap_in_record(schema: &str, column: &str) -> Option<String> {
+pub(crate) fn wrap_in_record(schema: &str, column: &str) -> Option<String> {
     let schema: Value = serde_json::from_str(schema).ok().filter(is_scalar)?;
     Some(
         json!({ "type": "record", "name": "ScalarRecord", "fields": [{ "name": column, "type": schema }] }).to_string(),
@@ -84,6 +84,15 @@ impl SchemaRegistry for ScalarRegistry {
 
     fn id_of_guid(&self, guid: Guid) -> Result<Option<u32>> {
         self.inner.id_of_guid(guid)
+    }
+
+    fn version(&self, subject: &str, age: usize) -> Result<Option<Version>> {
+        let Some((id, schema)) = self.inner.version(subject, age)? else { return Ok(None) };
+        Ok(self.wrap(Some(schema)).ok().flatten().map(|schema| (id, schema)))
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.inner.is_pinned()
     }
 
     fn is_glue(&self) -> bool {

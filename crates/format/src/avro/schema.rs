@@ -2,6 +2,9 @@
 //!
 //! Types refer to each other by index, so a record may contain itself. A logical type that does not suit its underlying type
 //! is ignored, as the specification demands.
+//!
+//! The libraries cannot do this work: `apache_avro` drops the `connect.name` of a primitive type, which is all that marks Debezium's times,
+//! and the parser of `arrow_avro` is private.
 
 use crate::debezium::connect::DECIMAL;
 use crate::declared::same_name;
@@ -131,6 +134,13 @@ impl Types {
     /// The name of a declared type, with its namespace.
     pub(crate) fn full_name(&self, id: TypeId) -> Option<&str> {
         self.names.get(&id).map(String::as_str)
+    }
+
+    /// The names and aliases of the fields of all records.
+    pub(crate) fn field_names(&self) -> Vec<String> {
+        let records =
+            self.types.iter().filter_map(|(kind, _)| if let Type::Record(fields) = kind { Some(fields) } else { None });
+        records.flatten().flat_map(|field| field.aliases.iter().chain([&field.name])).cloned().collect()
     }
 
     /// True if the outermost type is a record, or a union with one.

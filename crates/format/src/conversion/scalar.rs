@@ -80,6 +80,11 @@ impl ScalarConversion {
                 T::Decimal32(_, given) | T::Decimal64(_, given) | T::Decimal128(_, given) | T::Decimal256(_, given),
                 T::Decimal128(_, kept),
             ) if given > kept => Some(ScalarConversion { to: to.clone(), method: Method::Reversible }),
+            // the column has grown since the schema of these values
+            (T::Boolean, T::Int32 | T::Int64 | T::Utf8) => {
+                Some(ScalarConversion { to: to.clone(), method: Method::Cast })
+            }
+            (given, T::Utf8) if given.is_primitive() => Some(ScalarConversion { to: to.clone(), method: Method::Cast }),
             _ => ScalarConversion::for_reading(from, to),
         }
     }

@@ -4,7 +4,7 @@
 //! A value that only its `connect.name` makes a time or a number is decoded as it is stored, and then read as it would be in JSON. So both
 //! formats give the same rows.
 
-use crate::avro::messages;
+use crate::avro::messages::{self, AvroDecoder};
 use crate::conversion::find;
 use crate::debezium::connect::Node;
 use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, struct_array, used_sides};
@@ -123,10 +123,8 @@ impl EventReader {
         let EventReader { settings, table, versions, .. } = self;
         let Some(registry) = &settings.avro.registry else { return Ok(()) };
         versions.fetch(records, registry, Language::Avro, |id, found| {
-            let version = Version::new(&found.text, &found.references, table, &settings.avro);
-            let mut version = version.map_err(|error| error.to_string())?;
-            // the schema was just fetched, so this does not wait
-            version.decoder.prepare(&BinaryArray::from_iter_values([frame(id)])).map_err(|error| error.to_string())?;
+            let mut version = Version::new(&found.text, &found.references, table, &settings.avro)?;
+            version.decoder.prepare(&BinaryArray::from_iter_values([frame(id)]))?;
             Ok(version)
         })
     }

@@ -1,6 +1,6 @@
 //! The decoder of a table whose columns are inferred. It notes the fields that later schemas in a registry add.
 
-use super::registered_columns;
+use super::subject::Subject;
 use crate::conversion::{find, path_of};
 use crate::declared::parts;
 use crate::schemas::{Registry, split_schema_id};
@@ -38,13 +38,12 @@ impl Decode for InferredDecoder {
     fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
         self.decoder.prepare(records)?;
         let Some(registry) = &self.registry else { return Ok(()) };
-        for (id, body) in records.iter().flatten().filter_map(|record| split_schema_id(record).ok()) {
+        for record in records.iter().flatten() {
+            let Ok((id, _)) = split_schema_id(record) else { continue };
             self.new_paths.entry(id).or_insert_with(|| {
                 let mut paths = Vec::new();
                 // the format's decoder reports a schema that is missing or invalid
-                if let Ok(Some(schema)) = registry.schema(id)
-                    && let Ok(fields) = registered_columns(&schema, body)
-                {
+                for fields in Subject::find(registry, &[record]).unwrap_or_default().written {
                     collect_new_paths(&DataType::Struct(fields), &self.table, "", &mut paths);
                 }
                 paths

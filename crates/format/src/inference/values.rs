@@ -93,6 +93,7 @@ impl<'a> ValueInference<'a> {
 
     fn object_kind(&mut self, name: &str, objects: &Objects, depth: usize) -> Kind {
         match self.usage {
+            Some(usage) if objects.fields.is_empty() && usage.awaits_values => Kind::Null,
             Some(_) if objects.fields.is_empty() => Kind::Variant,
             Some(usage) if objects.are_maps() && !objects.are_used_as_rows(usage) => {
                 Kind::Map(Box::new(self.kind(name, &objects.values().collect::<Vec<_>>(), depth + 1)))
@@ -123,6 +124,7 @@ impl<'a> ValueInference<'a> {
             _ if is_inexact_time => Kind::InexactTime(Box::new(if is_computed { all } else { Kind::Text })),
             _ if usage.has_parquet && values.iter().any(|value| exceeds_decimal(value)) => all,
             Kind::Mixed if values.iter().any(|value| value.starts_with(['[', '{'])) => Kind::Variant,
+            Kind::Null if usage.awaits_values => Kind::Null,
             Kind::Null | Kind::Mixed | Kind::HugeInteger => Kind::Untyped,
             Kind::RoundedDouble if !is_computed => Kind::Variant,
             _ => all,
@@ -213,7 +215,7 @@ impl<'a> Objects<'a> {
     fn are_used_as_rows(&self, usage: &Usage) -> bool {
         let needs_own_type = self.fields.len() <= WIDE_FIELDS && self.keys().any(|key| usage.members.contains(key));
         let differs_in_case = |key: &str| !usage.members.contains(key) && usage.members.contains(&key.to_lowercase());
-        self.keys().any(differs_in_case) || (needs_own_type && !self.have_similar_values())
+        self.keys().any(differs_in_case) || (needs_own_type && (usage.awaits_values || !self.have_similar_values()))
     }
 }
 

@@ -192,7 +192,9 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
                 }
                 None => {
                     if matches!(target, Target::New) {
-                        self.new_values += positions.iter().filter(|at| **at != ABSENT).count() as u64;
+                        let present = positions.iter().filter(|at| **at != ABSENT);
+                        self.new_values +=
+                            present.filter(|at| has_value(Scanner::at(text, **at as usize))).count() as u64;
                     }
                     skip_values(text, &mut positions)?
                 }
@@ -267,7 +269,7 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
         let mut scanner = object.clone();
         while let Some(target) = self.next_field(&mut scanner, &mut last)? {
             let Some(column) = target.claim(&mut self.columns, row) else {
-                self.new_values += u64::from(matches!(target, Target::New));
+                self.new_values += u64::from(matches!(target, Target::New) && has_value(scanner.clone()));
                 scanner.skip_value()?;
                 continue;
             };
@@ -309,6 +311,12 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
             }
         }
     }
+}
+
+/// False if `scanner` is before a value that says nothing about the type of its field.
+#[cold]
+fn has_value(mut scanner: Scanner) -> bool {
+    !matches!(scanner.value(), Ok("null" | "[]" | "{}"))
 }
 
 /// Advances the `positions` at which `text` has `label`. Returns a bit for each other one that is not absent.

@@ -191,14 +191,19 @@ impl DirectoryResolver {
         let mut on_disk = written.zip(own.ancestors().skip(1).map(|folder| folder.join(name)));
         on_disk.find(|(_, path)| *path != own && path.is_file()).filter(|(_, path)| access::check_part(path).is_ok())
     }
+
+    /// The text of the import `name`.
+    pub(super) fn read(&self, name: &str) -> Result<String, protox::Error> {
+        let inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+        let (written, path) = self.find(name).filter(|_| inside).ok_or_else(|| protox::Error::file_not_found(name))?;
+        let bytes = bundle::read(&written, &path).map_err(protox::Error::new)?.map_err(protox::Error::new)?;
+        Ok(String::from_utf8(bytes).map_err(protox::Error::new)?.trim_start_matches('\u{feff}').to_owned())
+    }
 }
 
 impl FileResolver for DirectoryResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
-        let inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
-        let (written, path) = self.find(name).filter(|_| inside).ok_or_else(|| protox::Error::file_not_found(name))?;
-        let bytes = bundle::read(&written, &path).map_err(protox::Error::new)?.map_err(protox::Error::new)?;
-        file(name, &String::from_utf8(bytes).map_err(protox::Error::new)?)
+        file(name, &self.read(name)?)
     }
 }
 

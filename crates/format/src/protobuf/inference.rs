@@ -1,16 +1,16 @@
 //! The columns that follow from a message type: for each field, a type as which all its values are read.
 
-use super::indexes::Numbering;
+use super::resolution::{Resolution, has_stable_numbers};
 use super::values::{DATE, DECIMAL, TIME};
-use super::{DEPTH_MAX, Declarations, DeclaredMessage, TIMESTAMP, compiled_text, json, one_type, place_of, wrapped};
+use super::{DEPTH_MAX, Declarations, DeclaredMessage, TIMESTAMP, json, one_type, place_of, wrapped};
 use crate::column_mapping::warn_not_inferred;
 use crate::conversion::path_of;
+use crate::inference::identity::with_number;
 use crate::schemas::RegisteredSchema;
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use highwater_core::batch::variant::variant_type;
 use highwater_core::error::{Error, Result};
 use prost_reflect::{FieldDescriptor, Kind, MapKey, MessageDescriptor};
-use std::collections::HashMap;
 
 /// Limit of the fields at all depths. A message type may be used many times, so a short schema can have any number.
 const FIELDS_MAX: usize = 10_000;
@@ -23,11 +23,18 @@ pub fn declared_columns(message: &DeclaredMessage) -> Result<Fields> {
     columns_of(&message.descriptor)
 }
 
-/// The columns of the message type in `schema` whose indexes `body` begins with.
-pub(crate) fn registered_columns(schema: &RegisteredSchema, body: &[u8]) -> Result<Fields> {
-    let (pool, file) = compiled_text(schema)?;
-    let declarations = Declarations { pool, file, numbering: Numbering::of(&schema.text), readers: HashMap::new() };
-    columns_of(&place_of(body).and_then(|(place, _)| declarations.message(&place)).map_err(Error::data)?)
+/// The name and the columns of the message type in `schema` whose indexes `body` begins with.
+pub(crate) fn written_message(schema: &RegisteredSchema, body: &[u8]) -> Result<(String, Fields)> {
+    let declarations = Declarations::of(schema)?;
+    let message = place_of(body).and_then(|(place, _)| declarations.message(&place)).map_err(Error::data)?;
+    Ok((message.full_name().to_owned(), columns_of(&message)?))
+}
+
+/// The columns of the message type `name` in `schema`, or of its first one if the name is empty.
+pub(crate) fn named_message(schema: &RegisteredSchema, name: &str) -> Result<Option<Fields>> {
+    let file = Declarations::of(schema)?.file;
+    let message = if name.is_empty() { file.messages().next() } else { file.parent_pool().get_message_by_name(name) };
+    message.as_ref().map(columns_of).transpose()
 }
 
 fn columns_of(message: &MessageDescriptor) -> Result<Fields> {
@@ -58,7 +65,8 @@ impl Inference {
         self.count += message.fields().len();
         let column = |field: FieldDescriptor| {
             let data_type = self.field_type(&field, &path_of(path, field.name()))?;
-            Some(Field::new(field.name(), data_type, true))
+            let column = Field::new(field.name(), data_type, true);
+            Some(if has_stable_numbers(message) { with_number(column, field.number()) } else { column })
         };
         let fields = message.fields().filter_map(column).collect();
         self.open.pop();
@@ -81,7 +89,7 @@ impl Inference {
     fn value_type(&mut self, field: &FieldDescriptor, path: &str) -> Option<DataType> {
         let message = match field.kind() {
             Kind::Message(message) if wrapped(&message).is_none() => message,
-            scalar => return one_type(&scalar, None, 0).ok(),
+            scalar => return one_type(&scalar, None, 0, Resolution::Read(None)).ok(),
         };
         Some(match message.full_name() {
             TIMESTAMP => DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into())),

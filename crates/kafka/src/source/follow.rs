@@ -7,11 +7,12 @@ use super::PartitionRange;
 use crate::client::ClientMonitor;
 use crate::config::Connection;
 use highwater_connector::{Context, Follower, OptionSpec, Preset, SplitStart, Takes};
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset, TopicPartitionList};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 pub const COMMIT: OptionSpec = OptionSpec::reading(
@@ -31,16 +32,25 @@ const DENIED_PAUSE: Duration = Duration::from_secs(300);
 const ACL_HELP: &str =
     "let this user Read the group and the topic (ACLs at the broker), or set 'scan.commit-offsets' = 'false'";
 
+/// The identity of a connection, its brokers, and a group.
+type Key = (blake3::Hash, String, String);
+
 /// Commits offsets to one group.
 pub(super) struct GroupFollower {
     pub(super) connection: Connection,
     pub(super) group: String,
     pub(super) consumer: Option<Arc<BaseConsumer<ClientMonitor>>>,
+    /// The client that it has last given up, and that other tables may still have.
+    pub(super) failed: Weak<BaseConsumer<ClientMonitor>>,
     /// The time at which the brokers have last denied the group.
     pub(super) denied_at: Option<Duration>,
 }
 
 impl GroupFollower {
+    fn give_up_client(&mut self) {
+        self.failed = self.consumer.take().as_ref().map(Arc::downgrade).unwrap_or_default();
+    }
+
     fn consumer(&mut self, context: &Context) -> Result<&BaseConsumer<ClientMonitor>> {
         if self.consumer.is_none() {
             let config = self.connection.client(
@@ -55,7 +65,18 @@ impl GroupFollower {
                     ("statistics.interval.ms", "0"),
                 ],
             )?;
-            self.consumer = Some(self.connection.consumer(&config, context)?);
+            // the tables of a mirror have one group, and share its client
+            static OPEN: Mutex<Vec<(Key, Weak<BaseConsumer<ClientMonitor>>)>> = Mutex::new(Vec::new());
+            let key = (self.connection.identity, self.connection.address(context), self.group.clone());
+            let mut open = lock(&OPEN);
+            open.retain(|(own, consumer)| {
+                consumer.strong_count() > 0 && !(*own == key && consumer.ptr_eq(&self.failed))
+            });
+            self.consumer = open.iter().find(|(own, _)| *own == key).and_then(|(_, consumer)| consumer.upgrade());
+            if self.consumer.is_none() {
+                let consumer = self.consumer.insert(self.connection.consumer(&config, context)?);
+                open.push((key, Arc::downgrade(consumer)));
+            }
         }
         Ok(self.consumer.as_deref().expect("it was made if there was none"))
     }
@@ -88,7 +109,8 @@ impl Follower for GroupFollower {
             match committed {
                 Ok(()) => return Ok(()),
                 Err(_) if consumer.context().is_group_denied() => {
-                    (self.consumer, self.denied_at) = (None, Some(start));
+                    self.give_up_client();
+                    self.denied_at = Some(start);
                     return Err(denied());
                 }
                 // retried at once: this may be the last checkpoint, so there may be no later commit
@@ -106,7 +128,7 @@ impl Follower for GroupFollower {
             ),
             _ => {
                 // the client may have lost all brokers, and a new one begins at the bootstrap addresses
-                self.consumer = None;
+                self.give_up_client();
                 failure
             }
         }

@@ -57,7 +57,7 @@ pub(super) fn resumed(
             continue;
         };
         if nexts.iter().filter_map(|next| next.range.id.as_ref()).any(|known| *known != id) {
-            if !accept_gap {
+            if !accept_gap && !source.is_mirrored {
                 return Err(place(recreated()));
             }
             warn!(topic, "kafka: the topic was replaced, and is read from its beginning");
@@ -86,8 +86,8 @@ fn start_again(
     requests: &ClusterRequests,
 ) -> Result<()> {
     // a group's offsets may be those of the old topic
-    let start =
-        if matches!(source.start, Start::Offsets(_) | Start::Timestamp(_)) { &source.start } else { &Start::Earliest };
+    let is_named = matches!(source.start, Start::Offsets(_) | Start::Timestamp(_)) && !source.is_mirrored;
+    let start = if is_named { &source.start } else { &Start::Earliest };
     let ranges = source.ranges(topic, start, requests)?;
     for next in nexts {
         // the end of a bounded read is an offset of the old topic

@@ -2,15 +2,18 @@
 
 use super::buffer::Chunk;
 use super::feed::{Contact, Feed};
+use super::growth::InferredTable;
 use super::{KafkaSource, PartitionRange};
 use crate::client::{REQUEST_TIMEOUT, refused};
 use crate::consume::{QueueItem, is_unreadable_batch, unreadable_batch};
 use crate::record::{Parts, Reading, RowReader};
 use highwater_connector::bad::{Origin, RecordMap, Refused};
+use highwater_connector::schema_change::Outgrown;
 use highwater_connector::{Context, Polled, Split};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Watermark};
-use highwater_format::bad_records::{OnBad, decode_with_policy};
+use highwater_format::bad_records::{DecodedRows, OnBad, Readable, decode_with_policy};
+use highwater_format::{BadRecord, new_fields};
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use std::cell::Cell;
@@ -25,6 +28,9 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Time that a cluster may take to elect another leader, and the consumer to find it.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
+const GROWTH_ADVICE: &str =
+    "declare the columns with wider types; in a pipeline with a 'checkpoint_store', inferred ones grow by themselves";
+
 /// A partition that is being read.
 pub(super) struct KafkaSplit {
     feed: Feed,
@@ -32,6 +38,10 @@ pub(super) struct KafkaSplit {
     watermark: Watermark,
     reader: RowReader,
     on_bad: OnBad,
+    inferred: Option<Arc<InferredTable>>,
+    is_mirrored: bool,
+    /// True once it has failed for a reason that concerns no other topic.
+    has_failed_alone: bool,
     /// The records of the last poll; kept only if bad records do not end the pipeline.
     parts: Option<Parts>,
     /// For each row of the last poll, the record that it was decoded from.
@@ -61,6 +71,9 @@ impl KafkaSplit {
             watermark: Watermark::NONE,
             reader: source.layout.clone().for_topic(&range.topic).reader(&source.columns)?,
             on_bad: source.on_bad,
+            inferred: source.inferred.clone(),
+            is_mirrored: source.is_mirrored,
+            has_failed_alone: false,
             parts: None,
             record_map: RecordMap::default(),
             position: range.start,
@@ -124,6 +137,54 @@ impl KafkaSplit {
         }
     }
 
+    /// Makes the split return `error` from now on, and stay before the record at `offset`.
+    fn fail_alone(&mut self, error: Error, offset: i64) -> Error {
+        (self.failed, self.has_failed_alone, self.position) = (Some(error.clone()), true, offset);
+        self.feed.close().err().unwrap_or(error)
+    }
+
+    /// Decodes the last batch. The rows of a mirrored topic end before its first bad record, at which the next poll fails.
+    fn decode(&mut self, parts: &Parts) -> Result<DecodedRows> {
+        let first_offset = self.offsets[0];
+        if let Err((record, error)) = self.reader.check_keys(parts) {
+            return Err(self.fail_alone(error.within(self.origin_of(record).place), first_offset));
+        }
+        let mut decode = || decode_with_policy(Reading { reader: &mut self.reader, parts }, self.on_bad);
+        let (decoded, has_new_fields) = if self.is_mirrored { new_fields::detect(decode) } else { (decode(), false) };
+        if let Some(inferred) = self.inferred.clone().filter(|_| self.is_mirrored || decoded.is_err()) {
+            let bad = decoded.as_ref().map_or_else(std::slice::from_ref, |decoded| &decoded.bad);
+            let indexes = Vec::from_iter(bad.iter().map(|bad| bad.index));
+            let error = match inferred.outgrown_by(&self.range.topic, parts.values(), &indexes, has_new_fields) {
+                Ok(None) => None,
+                Ok(Some(schema)) => {
+                    let error = bad.first().map_or_else(|| Error::data(self.range.place()), |bad| self.error_of(bad));
+                    Some(error.caused_by(Outgrown(schema)).help(GROWTH_ADVICE))
+                }
+                Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+                Err(error) => Some(error.within(self.range.place())).filter(|_| self.is_mirrored),
+            };
+            error.map_or(Ok(()), |error| Err(self.fail_alone(error, first_offset)))?;
+        }
+        let bad = match decoded {
+            Ok(decoded) => return Ok(decoded),
+            Err(bad) => bad,
+        };
+        let offset = self.offsets[bad.index];
+        let error = self.fail_alone(self.error_of(&bad), offset);
+        let good = self.offsets.partition_point(|own| *own < offset);
+        if !self.is_mirrored || good == 0 {
+            return Err(error);
+        }
+        self.offsets.truncate(good);
+        let rows = Reading { reader: &mut self.reader, parts }.read(0..good);
+        rows.map(|rows| DecodedRows { rows, kept: None, bad: Vec::new() })
+            .map_err(|bad| self.fail_alone(self.error_of(&bad), first_offset))
+    }
+
+    fn error_of(&self, bad: &BadRecord) -> Error {
+        Error::data(bad.reason.clone()).within(self.origin_of(bad.index).place).at_position(self.position_of(bad.index))
+    }
+
     /// The offset of a record of the last batch, by its index.
     fn position_of(&self, record: usize) -> u64 {
         self.offsets.get(record).map_or(0, |offset| offset.cast_unsigned())
@@ -150,7 +211,7 @@ impl Split for KafkaSplit {
         if self.range.is_past_end(self.position) {
             return Ok(Polled::Ended);
         }
-        self.feed.topic.check()?;
+        self.feed.topic.check().map_err(|error| self.fail_alone(error, self.position))?;
         self.partition_error.take_if(|code| is_unknown(*code) && !self.feed.topic.is_missing());
         // created with the first record, because an idle split is polled often
         let mut gathered = None;
@@ -194,6 +255,7 @@ impl Split for KafkaSplit {
             };
             self.failed = self.permanent_error(failure.0, failure.1);
             if self.failed.is_some() {
+                self.has_failed_alone = true;
                 break;
             }
         }
@@ -212,11 +274,7 @@ impl Split for KafkaSplit {
             self.batch_bytes = bytes + bytes / 16;
             let parts = gathered.finish();
             self.reader.prepare(&parts).map_err(|error| error.within(self.origin_of(0).place))?;
-            self.reader.check_keys(&parts).map_err(|(record, error)| error.within(self.origin_of(record).place))?;
-            let decoded = decode_with_policy(Reading { reader: &mut self.reader, parts: &parts }, self.on_bad);
-            let decoded = decoded.map_err(|bad| {
-                Error::data(bad.reason).within(self.origin_of(bad.index).place).at_position(self.position_of(bad.index))
-            })?;
+            let decoded = self.decode(&parts)?;
             let (rows, record_map) = RecordMap::of(decoded);
             (self.parts, self.record_map) = (self.on_bad.is_tolerant().then_some(parts), record_map);
             return Ok(Polled::Rows { rows, bytes });
@@ -230,6 +288,10 @@ impl Split for KafkaSplit {
 
     fn position(&self) -> u64 {
         u64::try_from(self.position).unwrap_or(0)
+    }
+
+    fn has_failed_alone(&self) -> bool {
+        self.has_failed_alone
     }
 
     fn place(&self, row: usize) -> String {

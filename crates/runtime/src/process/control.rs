@@ -17,6 +17,7 @@ pub struct RunControl {
     stop: AtomicBool,
     /// The reason for a clean stop after which the pipeline continues with a new plan.
     replan: Mutex<Option<Error>>,
+    is_gathering: AtomicBool,
     drain: AtomicBool,
     out_of_memory: AtomicBool,
     generation: AtomicU64,
@@ -89,6 +90,11 @@ impl RunControl {
         if !self.stop.swap(true, Ordering::AcqRel) {
             *replan = Some(reason);
         }
+    }
+
+    /// Records that a table of this process needs another plan. True for the first one.
+    pub(crate) fn begin_gathering(&self) -> bool {
+        !self.is_gathering.swap(true, Ordering::AcqRel)
     }
 
     /// The reason that was given to [`RunControl::stop_to_replan`], unless the run was drained.

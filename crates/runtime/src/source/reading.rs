@@ -3,6 +3,7 @@
 use super::alignment::{Queue, TURN_BYTES};
 use super::commits::CommitReader;
 use super::footprint::Footprint;
+use super::halts::halt;
 use super::logs::TurnEnd;
 use super::pacing::Pacer;
 use super::rehearsal::Emitted;
@@ -260,7 +261,7 @@ impl Reader {
         for (turn, open) in self.splits.iter_mut().flatten().enumerate() {
             unended += usize::from(!open.ended);
             match open.empty_since {
-                _ if open.ended => drop(open.empty_since.get_or_insert(now)),
+                _ if open.ended || open.is_halted => drop(open.empty_since.get_or_insert(now)),
                 _ if limits.rows_of(open) == 0 || (open.phase == Phase::AfterSnapshot && !self.snapshot_read) => {}
                 Some(_) => queue.push_quiet(turn),
                 None => queue.push_busy(turn, open.watermark, rank(open)),
@@ -281,7 +282,14 @@ impl Reader {
             let is_first_look = aligns_watermarks && !self.is_unordered && unended > 1 && open.last_batch == 0;
             let rows = limits.rows_of(open).min(if is_first_look { FIRST_ROWS } else { usize::MAX });
             let polled = self.counters.count_new_fields(&self.step.table, || open.split.poll(rows));
-            let polled = polled.map_err(|error| advise(error, &self.step, &open.name, &self.local))?;
+            let polled = match polled.map_err(|error| advise(error, &self.step, &open.name, &self.local)) {
+                Ok(polled) => polled,
+                Err(error) => {
+                    halt(error, open.split.as_ref(), &self.step, &self.counters, &self.local)?;
+                    open.is_halted = true;
+                    continue;
+                }
+            };
             if self.handle(turn, polled, now, outbox)?
                 && let Some(open) =
                     self.splits.as_mut().map(|splits| &mut splits[turn]).filter(|open| limits.rows_of(open) > 0)

@@ -238,6 +238,7 @@ impl Reader {
             watermark,
             floor: Watermark::NONE,
             ended: watermark == Watermark::END,
+            is_halted: false,
             is_obsolete: false,
             is_idle: idle,
             rows_in_epoch: 0,

@@ -1,6 +1,7 @@
 //! Turns the failure of one table into a restart of the run, which sets the table aside or takes a new snapshot of it.
 
 use super::absent::AbsentTables;
+use super::halts::restart_halted;
 use super::resumption::{is_lasting, needed_sources};
 use crate::context::local::Local;
 use highwater_checkpoint::gaps::{Gaps, Refusal};
@@ -49,6 +50,9 @@ pub fn restart_after_refusal(error: Error, id: StepId, absent: &AbsentTables, lo
     let find_source = |table: &str| plan.sources().find(|(_, step)| step.table == table);
     let copy = plan.copies.iter().find(|copy| copy.sink == sink.table);
     let Some((source, step)) = copy.and_then(|copy| find_source(&copy.source)) else { return error };
+    if plan.is_of_topic_mirror(&step.table) {
+        return restart_halted(error, step, local);
+    }
     let status = TableStatus::set_aside(&step.table, &error);
     let restart = restart_without_table(error, source, step, absent, local);
     if !restart.is_replan() {

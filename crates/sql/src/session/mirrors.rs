@@ -1,11 +1,14 @@
 //! Expands `CREATE MIRROR` into statements: for each table of the database that its patterns match, a table to read it, one to write its copy,
-//! and an INSERT. The catalog is read whenever the pipeline is planned, so each start finds the tables and columns that exist then.
+//! and an INSERT. The topics of a cluster are such tables, too. The catalog is read whenever the pipeline is planned, so each start finds the tables and columns that exist then.
 
 mod idle_sinks;
 mod patterns;
 mod placeholders;
 mod targets;
+mod topics;
 mod trial;
+
+pub(crate) use topics::is_of_topics;
 
 use super::tables::check_options;
 use crate::text::create_mirror::CreateMirror;
@@ -17,13 +20,14 @@ use crate::text::written::written_name;
 use crate::text::{Kind, Statement};
 use arrow::datatypes::DataType;
 use highwater_connector::catalog::{
-    ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, Catalog, CatalogColumn, CatalogTable, DescribedTable, NO_TABLE,
-    PRODUCER_GROUP, TABLE_VERSION,
+    ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, Catalog, CatalogColumn, CatalogTable, DescribedTable, KnownTable,
+    NO_TABLE, PRODUCER_GROUP, TABLE_VERSION, qualified,
 };
 use highwater_connector::flink::translated;
 use highwater_connector::mirror_copy::MirrorCopy;
+use highwater_connector::schema_change::TableSchema;
 use highwater_connector::table_status::TableStatus;
-use highwater_connector::{CONNECTOR, Context, OptionSpec, OptionText, Options, Preset, Takes};
+use highwater_connector::{CONNECTOR, Connector, Context, OptionSpec, OptionText, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_plan::mirrors::{Mirror as FollowedMirror, RefusedCopy, SharedFilter, digest_of};
@@ -33,6 +37,7 @@ use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use topics::METADATA_COLUMNS;
 use trial::Trial;
 
 type SharedCatalog = Arc<dyn Catalog>;
@@ -74,6 +79,8 @@ pub(crate) struct Expanded {
     pub warnings: Vec<String>,
     /// See [`Choices::mirrored_tables`].
     mirrored_tables: BTreeSet<String>,
+    /// The definitions of all mirrored topics, by the names of their sources.
+    topics: BTreeMap<String, TableSchema>,
     /// See [`Plan::idle_sinks`].
     pub idle_sinks: BTreeSet<String>,
     /// For each of `mirrors`, the options after FROM and the place of its name.
@@ -91,6 +98,9 @@ impl Expanded {
     pub fn add_to(self, mut plan: Plan) -> Plan {
         plan.warnings.extend(self.warnings);
         plan.choices.mirrored_tables = self.mirrored_tables;
+        for (source, schema) in self.topics {
+            plan.choices.known_tables.entry(source).or_insert(KnownTable { schema, positions: Vec::new() });
+        }
         Plan {
             mirrors: self.mirrors,
             copies: self.copies,
@@ -132,12 +142,17 @@ struct Mirror<'a> {
     /// The options of both sides under Highwater's names.
     from: OptionTexts,
     into: OptionTexts,
+    /// None if the connector has no catalog whose changes can be followed.
+    catalog: Option<SharedCatalog>,
 }
 
 impl<'a> Mirror<'a> {
     fn new(text: Text<'a>, statement: &'a CreateMirror, connectors: &'a dyn Connectors) -> Result<Self> {
         let mut from = statement.from.clone();
         from.remove(TEXT_COLUMNS);
+        if is_of_topics(&from) {
+            from.retain(|name, _| name != TABLE_NAME && name != METADATA_COLUMNS);
+        }
         let mut into = statement.into.clone();
         into.remove(ON_DROP.name);
         let [mut from, into] = [from, into].map(|side| translated(side, false, connectors.specs()));
@@ -149,7 +164,15 @@ impl<'a> Mirror<'a> {
         for (name, value) in from.presets {
             from.options.entry(name).or_insert(value.as_str().into());
         }
-        Ok(Mirror { text, statement, connectors, from: from.options, into: into.options })
+        let connector = connectors.find(text_of(&from.options, CONNECTOR.name));
+        let open = |connector: &dyn Connector| connector.open_catalog(&Options::new(from.options.clone()), &context());
+        let catalog = connector.map(open).transpose()?.flatten();
+        Ok(Mirror { text, statement, connectors, from: from.options, into: into.options, catalog })
+    }
+
+    /// The catalog, if its tables are topics.
+    fn topics(&self) -> Option<&dyn Catalog> {
+        self.catalog.as_deref().filter(|catalog| catalog.infers_tables())
     }
 
     fn statements(&self, mode: Mode, choices: &Choices, expanded: &mut Expanded) -> Result<Vec<Statement>> {
@@ -158,20 +181,30 @@ impl<'a> Mirror<'a> {
         if mode == Mode::WithoutTables {
             return self.placeholder();
         }
-        let given = text_of(&self.from, TABLE_NAME);
+        let given = match self.topics() {
+            Some(_) => self.statement.from.get(TABLE_NAME).map_or("*", |option| &option.text),
+            None => text_of(&self.from, TABLE_NAME),
+        };
         let patterns = Arc::new(TablePatterns::parse(given)?);
         let shared = Arc::clone(&patterns);
         let is_wanted: SharedFilter = Arc::new(move |schema: &str, name: &str, is_visible| {
             name != PROGRESS_TABLE && shared.matches(schema, name, is_visible)
         });
-        let (mut tables, catalog) = self.read_catalog(&is_wanted)?;
-        let catalog = catalog.filter(|_| mode == Mode::Following && self.follows_migrations());
+        self.topics().map_or(Ok(()), |catalog| self.recall_topics(catalog, choices))?;
+        let mut tables = self.read_catalog(&is_wanted)?;
+        let catalog = self.catalog.clone().filter(|_| mode == Mode::Following && self.follows_migrations());
         let versions = tables.iter().map(DescribedTable::version_entry).collect();
+        if self.topics().is_some() {
+            self.complete_topics(&mut tables, &mut expanded.topics)?;
+        }
         let mut unmatched = self.read_as_texts(&mut tables)?;
         if text_of(&self.into, CONNECTOR.name) == "delta" {
             tables.iter_mut().for_each(read_times_as_texts);
         }
-        if tables.is_empty() {
+        if tables.is_empty() && self.topics().is_some() {
+            unmatched =
+                vec![Error::invalid("no topic matches").external().help("'topic-pattern' has to match the whole name")];
+        } else if tables.is_empty() {
             let error = Error::invalid(format!("no table matches '{given}'")).external();
             unmatched = vec![error.help("write 'table-name' = '*', or patterns such as 'sales.*; !sales.tmp_*'")];
         }
@@ -179,7 +212,7 @@ impl<'a> Mirror<'a> {
         let has_obstacle = tables.iter().filter(|table| table.obstacle.is_some());
         let unreadable =
             has_obstacle.map(|table| (table.version_entry().0, table.table.option_value.clone())).collect();
-        for table in &mut tables {
+        for table in tables.iter_mut().filter(|_| self.topics().is_none()) {
             let unreadable = table.obstacle.take().filter(|_| catalog.is_some());
             table.obstacle = self.find_obstacle(table).or(unreadable);
         }
@@ -210,7 +243,7 @@ impl<'a> Mirror<'a> {
         let mut statements = if tables.is_empty() { self.placeholder()? } else { Vec::new() };
         let mut schemas = BTreeMap::new();
         for DescribedTable { table, schema, version, .. } in tables {
-            let copy = self.copy_of(table, catalog.is_some().then_some(version.as_str()))?;
+            let copy = self.copy_of(table, &schema, catalog.is_some().then_some(version.as_str()))?;
             statements.extend(self.copy_statements(&copy.table, copy.from.clone(), self.copy_options(&copy.table)?)?);
             schemas.insert(copy.source.clone(), schema);
             expanded.copies.push(copy);
@@ -235,8 +268,8 @@ impl<'a> Mirror<'a> {
     }
 
     /// The two sides of `table`, whose migrations are followed if it has a `version`.
-    fn copy_of(&self, table: CatalogTable, version: Option<&str>) -> Result<MirrorCopy> {
-        let from = self.source_options(&table, version);
+    fn copy_of(&self, table: CatalogTable, schema: &TableSchema, version: Option<&str>) -> Result<MirrorCopy> {
+        let from = self.source_options(&table, schema, version);
         let into = translated(self.copy_options(&table)?, false, self.connectors.specs()).options;
         let [source, sink] = ["from", "into"].map(|side| self.declared_name(&table, side));
         Ok(MirrorCopy { table, source, sink, from, into })
@@ -251,7 +284,7 @@ impl<'a> Mirror<'a> {
     ) -> Result<Vec<RefusedCopy>> {
         let mut refused = Vec::new();
         for table in tables.iter_mut().filter(|table| table.obstacle.is_none() && !choices.refused_copies.is_empty()) {
-            let copy = self.copy_of(table.table.clone(), Some(&table.version))?;
+            let copy = self.copy_of(table.table.clone(), &table.schema, Some(&table.version))?;
             let digest = digest_of(&copy);
             let Some(TableStatus { reason, advice, .. }) = choices.refused_copies.get(&digest) else { continue };
             table.obstacle = Some(advice.iter().cloned().fold(Error::invalid(reason.clone()), Error::help));
@@ -262,6 +295,10 @@ impl<'a> Mirror<'a> {
 
     /// False if the mirror ends by itself, or is told to keep the columns with which it starts.
     fn follows_migrations(&self) -> bool {
+        // Even a backlog of records has new fields.
+        if self.topics().is_some() {
+            return true;
+        }
         text_of(&self.from, STARTUP_MODE) != "snapshot"
             && text_of(&self.from, "scan.bounded.mode") != "latest-offset"
             && text_of(&self.from, ADDED_COLUMNS.name) != "ignore"
@@ -269,9 +306,15 @@ impl<'a> Mirror<'a> {
 
     fn copy_statements(&self, table: &CatalogTable, from: OptionTexts, into: OptionTexts) -> Result<Vec<Statement>> {
         let [source, sink] = ["from", "into"].map(|side| self.declared_name(table, side));
+        let mut read = self.declare(&source, table, from)?;
+        if self.topics().is_some() {
+            self.mark_columns(&mut read)?;
+        }
+        let create =
+            |table| Statement { start: self.statement.name.span.start, kind: Kind::CreateTable(Box::new(table)) };
         Ok(vec![
-            self.create_table(&source, table, from)?,
-            self.create_table(&sink, table, into)?,
+            create(read),
+            create(self.declare(&sink, table, into)?),
             self.parse(&format!("INSERT INTO {} SELECT * FROM {}", written_name(&sink), written_name(&source)))?,
         ])
     }
@@ -286,7 +329,7 @@ impl<'a> Mirror<'a> {
             key: vec!["id".to_owned()],
         };
         let into = [(CONNECTOR.name.to_owned(), "blackhole".into())].into();
-        self.copy_statements(&table, self.source_options(&table, Some(NO_TABLE)), into)
+        self.copy_statements(&table, self.source_options(&table, &TableSchema::default(), Some(NO_TABLE)), into)
     }
 
     fn name(&self) -> String {
@@ -295,22 +338,22 @@ impl<'a> Mirror<'a> {
 
     /// The name of the table that the mirror declares for `table`. `side` is `from` for the source and `into` for the sink.
     fn declared_name(&self, table: &CatalogTable, side: &str) -> String {
-        format!("{}_{side}_{}_{}", self.name(), table.schema, table.name).replace('.', "_")
+        format!("{}_{side}_{}", self.name(), qualified(&(table.schema.clone(), table.name.clone()))).replace('.', "_")
     }
 
-    /// The tables that match, and their catalog if its changes can be followed.
-    fn read_catalog(&self, is_wanted: &SharedFilter) -> Result<(Vec<DescribedTable>, Option<SharedCatalog>)> {
-        let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
-        let from = Options::new(self.from.clone());
-        let no_catalog = || from.wrong(&CONNECTOR, "it has no catalog of tables").help("mirror 'postgres' or 'mysql'");
-        let connector = self.connectors.find(text_of(&self.from, CONNECTOR.name)).ok_or_else(no_catalog)?;
-        if let Some(catalog) = connector.open_catalog(&from, &context)? {
-            return Ok((catalog.describe(is_wanted.as_ref())?, Some(catalog)));
+    /// The tables that match.
+    fn read_catalog(&self, is_wanted: &SharedFilter) -> Result<Vec<DescribedTable>> {
+        if let Some(catalog) = &self.catalog {
+            return catalog.describe(is_wanted.as_ref());
         }
-        let tables = connector.catalog(&from, is_wanted.as_ref(), &context)?.ok_or_else(no_catalog)?;
+        let from = Options::new(self.from.clone());
+        let no_catalog =
+            || from.wrong(&CONNECTOR, "it has no catalog of tables").help("mirror 'postgres', 'mysql' or 'kafka'");
+        let connector = self.connectors.find(text_of(&self.from, CONNECTOR.name)).ok_or_else(no_catalog)?;
+        let tables = connector.catalog(&from, is_wanted.as_ref(), &context())?.ok_or_else(no_catalog)?;
         let describe =
             |table| DescribedTable { table, schema: Default::default(), version: String::new(), obstacle: None };
-        Ok((tables.into_iter().map(describe).collect(), None))
+        Ok(tables.into_iter().map(describe).collect())
     }
 
     /// Gives type STRING to the columns that [`TEXT_COLUMNS`] names. Returns an error for each pattern that matches none.
@@ -366,6 +409,11 @@ impl<'a> Mirror<'a> {
 
     /// True if no updates or deletions are read.
     fn only_adds(&self) -> bool {
+        if self.topics().is_some() {
+            let is_changelog =
+                ["format", "value.format"].iter().any(|name| text_of(&self.from, name).starts_with("debezium"));
+            return !is_changelog && text_of(&self.from, "scan.changelog") != "upsert";
+        }
         text_of(&self.from, "scan.changes") == "inserts" || text_of(&self.from, STARTUP_MODE) == "snapshot"
     }
 
@@ -376,8 +424,9 @@ impl<'a> Mirror<'a> {
     }
 
     /// The options of the source of `table`, whose migrations are followed if it has a `version`.
-    fn source_options(&self, table: &CatalogTable, version: Option<&str>) -> OptionTexts {
+    fn source_options(&self, table: &CatalogTable, schema: &TableSchema, version: Option<&str>) -> OptionTexts {
         let mut options = self.from.clone();
+        self.topics().into_iter().for_each(|catalog| catalog.source_options(schema, &mut options));
         options.entry(TABLE_NAME.into()).and_modify(|option| option.text.clone_from(&table.option_value));
         if let Some(version) = version {
             options.insert(TABLE_VERSION.name.into(), version.into());
@@ -430,11 +479,6 @@ impl<'a> Mirror<'a> {
         Ok(options)
     }
 
-    fn create_table(&self, name: &str, table: &CatalogTable, options: OptionTexts) -> Result<Statement> {
-        let declared = self.declare(name, table, options)?;
-        Ok(Statement { start: self.statement.name.span.start, kind: Kind::CreateTable(Box::new(declared)) })
-    }
-
     fn declare(&self, name: &str, table: &CatalogTable, options: OptionTexts) -> Result<CreateTable> {
         let mut declared = CreateTable::new(Ident::with_quote_and_span('"', self.statement.name.span, name));
         declared.add_catalog_table(table)?;
@@ -445,6 +489,10 @@ impl<'a> Mirror<'a> {
     fn parse(&self, sql: &str) -> Result<Statement> {
         parse_generated(self.text, sql, self.statement.name.span)
     }
+}
+
+fn context() -> Context {
+    Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 }
 }
 
 /// See [`Choices::mirror_definition`].

@@ -4,6 +4,7 @@
 //! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns. They
 //! are among the plan's choices, so a restart does not sample again.
 
+mod completion;
 mod conflicts;
 mod fallback;
 pub(crate) mod fields;
@@ -35,9 +36,10 @@ use highwater_format::declared::with_names;
 use highwater_format::inference::{Inferred, Mode, is_avro_change};
 use highwater_format::variant::binary::decoded_field;
 use highwater_format::{FileFormat, Format};
-use highwater_plan::{Connectors, InferredColumns, Old};
+use highwater_plan::{Connectors, Old};
 use sqlparser::ast::Query;
 use sqlparser::tokenizer::Location;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Default number of records that are read: of the first files, or of each partition of a topic.
@@ -46,7 +48,7 @@ const RECORDS: usize = 1000;
 /// The option with the columns that are in names of directories.
 const PARTITION: &str = "partition.by";
 
-/// The [input](InferredColumns::input) of a keyed table that a query fills beside a mirror. Its columns are stored for the time when a
+/// The [input](highwater_plan::InferredColumns::input) of a keyed table that a query fills beside a mirror. Its columns are stored for the time when a
 /// migration has broken that query.
 const OF_QUERY: &str = "query";
 
@@ -54,7 +56,7 @@ const OF_QUERY: &str = "query";
 type Columns = Vec<Field>;
 
 impl Session<'_> {
-    /// Infers the columns of `table` from its records, if it declares none but computed ones.
+    /// Infers the columns of `table` from its records, if it declares none but computed ones and metadata.
     ///
     /// # Errors
     /// If they cannot be inferred.
@@ -63,6 +65,8 @@ impl Session<'_> {
             let own = std::mem::take(&mut table.columns);
             let is_new = |column: &&ColumnText| own.iter().all(|own| normal(&own.name) != normal(&column.name));
             table.columns = inherited.iter().filter(is_new).chain(&own).cloned().collect();
+            let base = self.choices.columns.get(table.inherits_from.as_deref().unwrap_or_default());
+            base.into_iter().for_each(|base| table.add_inferred_options(&base.options));
             let types = &mut self.catalog.inferred_types;
             for others in [&mut types.kept, &mut types.of_0_3] {
                 let mut inherited = others.of_relation(table.inherits_from.as_deref().unwrap_or_default());
@@ -76,7 +80,8 @@ impl Session<'_> {
                 ));
             }
         }
-        if !table.infers_columns() || self.is_declared(&normal(&table.name)) {
+        let has_metadata = table.query.is_none() && table.lacks_physical_columns() && !table.infers_columns();
+        if !(table.infers_columns() || has_metadata) || self.is_declared(&normal(&table.name)) {
             return Ok(());
         }
         // wrong options are reported when the table is created
@@ -87,6 +92,7 @@ impl Session<'_> {
             let columns = match self.columns_of_query(query, at) {
                 Ok((mut columns, text_types)) => {
                     if let Some(options) = &options {
+                        self.check_existing_target(&name, &columns, options, connectors)?;
                         self.choose_target_types(&name, &mut columns, text_types, options, connectors)?;
                     }
                     columns
@@ -94,10 +100,8 @@ impl Session<'_> {
                 // Its INSERT has the same error, and is set aside if a migration is the cause.
                 Err(error) => self.chosen_columns(&name, OF_QUERY).filter(|_| beside_mirror).ok_or(error)?,
             };
-            if beside_mirror && let Ok(columns) = stored::encode(&columns) {
-                self.choices
-                    .columns
-                    .insert(name, InferredColumns { input: OF_QUERY.to_owned(), columns, after_0_4: true });
+            if beside_mirror && let Ok(columns) = stored::inferred_columns(OF_QUERY, &columns) {
+                self.choices.columns.insert(name, columns);
             }
             return self.declare(table, columns, false);
         }
@@ -105,17 +109,28 @@ impl Session<'_> {
         let input = self.input_digest(&options);
         // Databases and lakes have no format. They are asked at each start, because their own schema decides what can be read.
         let is_stored = format_name(&options).is_some();
+        if has_metadata && !self.infers_beside_metadata(&name, &input, is_stored) {
+            return Ok(());
+        }
         let mut key = String::new();
         let found = match self.chosen_columns(&name, &input).filter(|_| is_stored) {
-            Some(columns) => Ok(columns),
+            Some(columns) => self.grown_columns(&name, columns),
             None => match sample(&options, self.settings.inference_sample.unwrap_or(RECORDS), connectors) {
                 Ok(Sample::Table(described)) => return self.declare_from_catalog(table, described, &input),
-                sample => sample
-                    .inspect(|sample| key = sampled_key(sample))
-                    .and_then(|sample| self.columns_of_sample(sample, &options, &name))
-                    .and_then(|(columns, legacy)| self.choose_columns(&name, &input, columns, legacy)),
+                sample => {
+                    let released = sample
+                        .inspect(|sample| key = sampled_key(sample))
+                        .and_then(|sample| self.columns_of_sample(sample, &options, &name));
+                    self.choose_complete_columns(&name, &input, released, &options, connectors)
+                }
             },
         };
+        let found = found
+            .or_else(|error| if has_metadata { self.keep_only_metadata(&name, &input, &error) } else { Err(error) });
+        if is_stored && found.is_ok() {
+            self.store_columns(&name);
+            table.add_inferred_options(&self.choices.columns[&name].options);
+        }
         let columns = match found {
             Ok(columns) if !columns.is_empty() => columns,
             // computed columns can be enough, as in a table that counts lines and needs only the processing time
@@ -141,9 +156,6 @@ impl Session<'_> {
                 return Err(self.text.error_at(error, at));
             }
         };
-        if is_stored {
-            self.store_columns(&name);
-        }
         self.declare(table, columns, !self.catalog.rules.has(Old::LooseInference))?;
         self.note_other_types(&name, &options, at);
         table.take_catalog_key(&Vec::from_iter(key.lines()));
@@ -171,11 +183,12 @@ impl Session<'_> {
         self.settings.legacy_inference || self.catalog.rules.has(Old::LossyInference)
     }
 
-    /// See [`InferredColumns::input`]. Addresses and credentials are left out, because they change while the data stays the same.
+    /// See [`InferredColumns::input`](highwater_plan::InferredColumns::input). Addresses and credentials are left out, because they change while the data stays the same.
     fn input_digest(&self, options: &Options) -> String {
         let selects_data = |name: &str| {
             let name = name.strip_prefix("value.").unwrap_or(name);
-            ["connector", "path", "topic", "table-name", "format", "avro.schema"].contains(&name)
+            ["connector", "path", "topic", "topic-pattern", "table-name", "format", "avro.schema", "schema.registry.id"]
+                .contains(&name)
                 || ["csv.", "protobuf."].iter().any(|prefix| name.starts_with(prefix))
         };
         let mut digest = blake3::Hasher::new();
@@ -200,9 +213,7 @@ impl Session<'_> {
         if let Some(chosen) = self.chosen_columns(name, input) {
             return Ok(chosen);
         }
-        let encode = |columns: &[Field]| {
-            stored::encode(columns).map(|columns| InferredColumns { input: input.to_owned(), columns, after_0_4: true })
-        };
+        let encode = |columns: &[Field]| stored::inferred_columns(input, columns);
         let mut samples = self.samples.borrow_mut();
         samples.chosen.insert(name.to_owned(), encode(&columns)?);
         if let Some(legacy) = legacy.filter(|legacy| *legacy != columns) {
@@ -311,6 +322,18 @@ impl CreateTable {
         }
     }
 
+    /// Adds the `options` that were inferred for the table, unless it gives them itself.
+    fn add_inferred_options(&mut self, options: &BTreeMap<String, String>) {
+        for (name, text) in options {
+            self.options.entry(name.clone()).or_insert_with(|| text.as_str().into());
+        }
+    }
+
+    /// True if the table declares no columns but computed ones and metadata.
+    pub fn lacks_physical_columns(&self) -> bool {
+        self.wrong.is_empty() && !self.columns.iter().any(|column| matches!(column.kind, ColumnKind::Physical { .. }))
+    }
+
     /// True if the table declares no columns but computed ones.
     pub fn infers_columns(&self) -> bool {
         self.wrong.is_empty() && self.columns.iter().all(|column| matches!(column.kind, ColumnKind::Computed { .. }))
@@ -330,9 +353,12 @@ fn sampled_key(sample: &Sample) -> String {
 }
 
 fn sample(options: &Options, records: usize, connectors: &dyn Connectors) -> Result<Sample> {
-    let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
     let connector = options.text(&CONNECTOR).and_then(|name| connectors.find(name));
-    connector.map_or(Ok(Sample::Nameless), |connector| connector.sample(options, records, &context))
+    connector.map_or(Ok(Sample::Nameless), |connector| connector.sample(options, records, &context()))
+}
+
+fn context() -> Context {
+    Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 }
 }
 
 /// The columns of `sample`, and the warnings if they come from records.

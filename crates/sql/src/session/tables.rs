@@ -19,6 +19,8 @@ use datafusion_expr::planner::ContextProvider;
 use datafusion_expr::{Cast, Expr, ExprSchemable};
 use highwater_connector::bad::OnError;
 use highwater_connector::flink::translated;
+use highwater_connector::formats::FORMAT;
+use highwater_connector::registry::URL;
 use highwater_connector::{
     self as connector, CONNECTOR, ConnectorSpec, MetadataColumn, Options, find_metadata, unknown_connector,
 };
@@ -66,6 +68,13 @@ impl Session<'_> {
         let notes = translated.notes.into_iter().map(|note| format!("table \"{}\": {note}", normal(&table.name)));
         self.notes.extend(notes);
         wrong.extend(translated.wrong);
+        if lacks_key_registry(&options) {
+            self.warnings.push(format!(
+                "table \"{}\" has a schema registry only for its values, so its keys are read and written without a schema ID: set \
+                 'key.schema.registry.url' if they have one",
+                normal(&table.name)
+            ));
+        }
         if let Some(entry) = &table.catalog {
             self.note_catalog_entry(&normal(&table.name), entry, &options);
         }
@@ -417,4 +426,12 @@ pub(super) fn unknown_column(name: &str, schema: &Schema) -> Error {
         Some(near) => error.help(format!("did you mean '{near}'?")),
         None => error.help(format!("the columns are {}", names().collect::<Vec<_>>().join(", "))),
     }
+}
+
+/// True if keys are in a format that has schemas, and only the values have a registry.
+fn lacks_key_registry(options: &Options) -> bool {
+    let has_registry = |prefix| options.is_given(URL.under(prefix));
+    matches!(options.text_if_given(FORMAT.under("key.")), Some("avro" | "protobuf"))
+        && (has_registry("") || has_registry("value."))
+        && !has_registry("key.")
 }

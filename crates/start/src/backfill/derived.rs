@@ -13,7 +13,8 @@ pub(super) fn is_derived(plan: &Plan, id: StepId) -> bool {
     let step = &plan.steps[id];
     if let Some(table) = source_of(plan, id) {
         // Such a table feeds an idle sink, and has no rows.
-        let is_placeholder = plan.is_of_mirror(&table.table) && table.source.log().is_none();
+        let is_placeholder =
+            plan.is_of_mirror(&table.table) && !plan.is_of_topic_mirror(&table.table) && table.source.log().is_none();
         let has_snapshots = table.source.log().is_some() && !table.source.skips_earlier_rows();
         return is_placeholder || (has_snapshots && !depends_on_history(step));
     }

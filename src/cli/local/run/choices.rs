@@ -29,14 +29,14 @@ pub(super) fn agree(
         _ => return Ok(plan),
     };
     let own = plan.fingerprint();
-    let message = serde_json::to_vec(&(own, &plan.choices)).expect("choices are JSON");
-    let (fingerprint, Choices { join_orders, columns, .. }): ([u8; 32], Choices) =
+    let message = serde_json::to_vec(&(own, &plan.choices, &plan.choices.known_tables)).expect("choices are JSON");
+    let (fingerprint, Choices { join_orders, columns, .. }, known_tables): ([u8; 32], Choices, _) =
         serde_json::from_slice(&mesh.broadcast(message)?)
             .map_err(|error| Error::internal(format!("the choices of process 0 cannot be read: {error}")))?;
-    if fingerprint == own && columns == plan.choices.columns {
+    if fingerprint == own && columns == plan.choices.columns && known_tables == plan.choices.known_tables {
         return Ok(plan);
     }
-    let replanned = definition.plan_with(&Choices { join_orders, columns, ..plan.choices }, connectors);
+    let replanned = definition.plan_with(&Choices { join_orders, columns, known_tables, ..plan.choices }, connectors);
     let agreed = replanned.map(|replanned| Plan { settings: plan.settings, ..replanned }).and_then(|plan| {
         if plan.fingerprint() == fingerprint {
             return Ok(plan);

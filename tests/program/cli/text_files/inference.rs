@@ -254,3 +254,19 @@ fn records_past_the_limits_are_refused() {
     }
     check_inferred(&[&format!("{{\"a\":{}}}", object(0..5000))], JSON, "a MAP<STRING, BIGINT>", &[]);
 }
+
+#[test]
+#[cfg(feature = "delta")]
+fn directories_give_partition_columns_unless_a_target_exists_without_them() {
+    let files = Files::new(&[r#"{"n":1}"#]);
+    let copy = "CREATE TABLE o WITH ('connector' = 'delta', 'path' = 'o') AS SELECT * FROM t;";
+    assert_eq!(files.call(&["run", "--log", "warn"], "", JSON, copy).1, "");
+    let folder = files.0.path().join("in");
+    fs::create_dir(folder.join("country=DE")).unwrap();
+    fs::rename(folder.join("0"), folder.join("country=DE/0")).unwrap();
+    assert_eq!(files.query("", JSON, "SELECT * FROM t").0, r#"{"n":1,"country":"DE"}"#);
+
+    let (_, said) = files.call(&["run", "--log", "warn"], "", JSON, copy);
+    assert_says(&said, &["not all columns are inferred", "exists without such a column \"country\""]);
+    assert!(!said.contains("error"), "{said}");
+}

@@ -258,7 +258,7 @@ impl Catalog for DirectoryCatalog {
         let mut next = Metadata::clone(base);
         // readers require monotonic timestamps in the metadata log
         next.last_updated_ms = base.last_updated_ms.max(clock.wall() / 1000);
-        apply(change, &mut next);
+        next.apply(change);
         let obsolete = self.log_version(&mut next, &known);
         let (versions, number) = (self.versions()?, known.number + 1);
         let json = serde_json::to_string(&next).map_err(|error| Error::internal(error.to_string()))?;
@@ -273,48 +273,5 @@ impl Catalog for DirectoryCatalog {
         versions.write_hint(number)?;
         self.delete_versions(&versions, obsolete);
         Ok(Some(metadata))
-    }
-}
-
-/// Does what a REST catalog does with `change`.
-fn apply(change: &Change, metadata: &mut Metadata) {
-    match change {
-        Change::AddSnapshot(snapshot, properties) => {
-            let snapshot_id = snapshot.snapshot_id;
-            metadata.last_updated_ms = metadata.last_updated_ms.max(snapshot.timestamp_ms);
-            metadata.last_sequence_number = snapshot.sequence_number;
-            metadata.next_row_id = snapshot.first_row_id.zip(snapshot.added_rows).map(|(first, added)| first + added);
-            metadata.current_snapshot_id = Some(snapshot_id);
-            metadata.refs.insert(MAIN.to_owned(), metadata.main_at(snapshot_id));
-            metadata.snapshot_log.push(SnapshotChange { snapshot_id, timestamp_ms: metadata.last_updated_ms });
-            metadata.snapshots.push(Arc::clone(snapshot));
-            metadata.properties.extend(properties.clone());
-        }
-        Change::Alter { schema, last_column_id, spec, properties } => {
-            metadata.current_schema_id = schema.schema_id;
-            metadata.last_column_id = *last_column_id;
-            metadata.default_spec_id = spec.spec_id;
-            metadata.properties.extend(properties.clone());
-            if metadata.schema_with_id(schema.schema_id).is_none() {
-                metadata.schemas.push(schema.clone());
-            }
-            if metadata.spec(spec.spec_id).is_err() {
-                metadata.partition_specs.push(spec.clone());
-                metadata.others.insert("last-partition-id".to_owned(), metadata.last_partition_id().into());
-            }
-        }
-        Change::RemoveReferences(names) => metadata.refs.retain(|name, _| !names.contains(name)),
-        Change::RemoveSnapshots(ids) => {
-            let ids: HashSet<i64> = ids.iter().copied().collect();
-            metadata.snapshots.retain(|snapshot| !ids.contains(&snapshot.snapshot_id));
-            // with a gap in the log, a read as of a time would find the wrong snapshot
-            let last_removed = metadata.snapshot_log.iter().rposition(|change| ids.contains(&change.snapshot_id));
-            metadata.snapshot_log.drain(..last_removed.map_or(0, |last| last + 1));
-            for name in ["statistics", "partition-statistics"] {
-                if let Some(Value::Array(files)) = metadata.others.get_mut(name) {
-                    files.retain(|file| file["snapshot-id"].as_i64().is_none_or(|id| !ids.contains(&id)));
-                }
-            }
-        }
     }
 }

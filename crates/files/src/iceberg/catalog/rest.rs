@@ -265,6 +265,12 @@ fn request_for(base: &Metadata, change: &Change) -> Value {
             }
             updates
         }
+        Change::Together(changes) => {
+            let requests = Vec::from_iter(changes.iter().map(|change| request_for(base, change)));
+            let all = |key| requests.iter().filter_map(move |request| request[key].as_array()).flatten().cloned();
+            requirements.extend(all("requirements").filter(|requirement| requirement["type"] != "assert-table-uuid"));
+            all("updates").collect()
+        }
         Change::RemoveReferences(names) => {
             requirements.extend(names.iter().map(|name| is_at(name)));
             names.iter().map(|name| json!({"action": "remove-snapshot-ref", "ref-name": name})).collect()

@@ -2,7 +2,7 @@
 //!
 //! Removing the sink would lose the records that it has not published yet, and with them the deletions among them.
 
-use super::{TABLE_NAME, text_of};
+use super::{TABLE_NAME, is_of_topics, text_of};
 use crate::planner::Query;
 use crate::session::Session;
 use crate::text::Kind;
@@ -22,6 +22,7 @@ impl Session<'_> {
         self.definitions.get(name).is_some_and(|table| !table.primary_key.is_empty())
             && !text_of(from, "scan.every-change").eq_ignore_ascii_case("true")
             && text_of(from, "scan.changes") != "inserts"
+            && !is_of_topics(from)
     }
 
     /// The query that writes no rows to table `name`. Its source is one of `mirror`.

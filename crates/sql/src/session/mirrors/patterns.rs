@@ -17,6 +17,12 @@ impl TablePattern {
     }
 
     fn matches(&self, schema: &str, name: &str, is_visible: bool) -> bool {
+        // A topic has no schema, so a dot in the pattern is one in its name.
+        if let Some(before) = self.schema.as_ref().filter(|_| schema.is_empty()) {
+            return name
+                .match_indices('.')
+                .any(|(at, _)| before.is_match(&name[..at]) && self.name.is_match(&name[at + 1..]));
+        }
         self.schema.as_ref().map_or(is_visible, |pattern| pattern.is_match(schema)) && self.name.is_match(name)
     }
 }

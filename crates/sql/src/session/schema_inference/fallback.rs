@@ -1,6 +1,6 @@
 //! Finds inferred columns with which a definition is accepted.
 //!
-//! The stored columns are preferred, then those of a new sample, then those that 0.3.0 inferred. An edited query may need a field that
+//! The stored columns are preferred, then those of a new sample, then those that 0.4.0 and 0.3.0 inferred. An edited query may need a field that
 //! was not stored, and a query that was written for 0.3.0 may need a ROW where there is a MAP now. Only the columns that must change do.
 
 use highwater_core::error::{ErrorKind, Result};
@@ -23,6 +23,8 @@ type ColumnName<'a> = (&'a str, &'a str);
 pub(crate) struct Samples {
     /// The columns to plan with. Planning adds those of the tables that it samples.
     pub(super) chosen: Tables,
+    /// The columns that 0.4.0 infers for the sampled tables, where they differ.
+    pub(super) released: Tables,
     /// The columns that 0.3.0 infers for the sampled tables, where they differ.
     pub(super) legacy: Tables,
     /// The tables among them that are targets of `CREATE TABLE … AS`.
@@ -47,6 +49,23 @@ pub(crate) fn plan_with_samples<T>(
         (Err(error), samples) if matches!(error.kind(), Invalid | Data | Internal) => (error, samples),
         (planned, _) => return planned.map(|planned| (planned, None)),
     };
+    if !samples.released.is_empty() {
+        let mut released = samples.chosen.clone();
+        released.extend(samples.released.clone());
+        if let (Ok(planned), _) = attempt(released) {
+            let tables = Vec::from_iter(samples.released.keys().map(|table| format!("\"{table}\""))).join(", ");
+            let warning = format!(
+                "{tables}: not all columns are inferred that the registry, the topics or the directories have, because with them {}. \
+                 Declare the columns to read them",
+                error.message()
+            );
+            return Ok((planned, Some(warning)));
+        }
+        // An existing target is looked at only while tables are sampled.
+        if let (Ok(planned), _) = attempt(samples.chosen.clone()) {
+            return Ok((planned, None));
+        }
+    }
     let preferred = samples.chosen.clone();
     let mut planned = Err(error.clone());
     if !stored.is_empty() {
@@ -116,7 +135,10 @@ fn merge(preferred: &Tables, accepted: &Tables, changed: &BTreeSet<ColumnName>) 
         let names = one.columns.iter().chain(added).map(|column| name_of(column));
         let columns =
             names.filter_map(|name| find(if changed.contains(&(table.as_str(), name)) { other } else { one }, name));
-        merged.insert(table.clone(), InferredColumns { columns: columns.cloned().collect(), ..one.clone() });
+        merged.insert(
+            table.clone(),
+            InferredColumns { columns: columns.cloned().collect(), options: other.options.clone(), ..one.clone() },
+        );
     }
     merged
 }

@@ -2,12 +2,22 @@
 
 use super::fields::is_untyped;
 use crate::text::create_table::ColumnKind;
-use crate::text::create_table::typed::{columns_of, with_precision};
+use crate::text::create_table::typed::columns_of;
 use arrow::datatypes::{DataType, Field};
 use highwater_core::batch::variant::{is_variant, variant_type};
 use highwater_core::error::Result;
-use highwater_format::declared::{DeclaredField, parts};
-use highwater_plan::TypeNode;
+use highwater_format::declared::{DeclaredField, parts, with_precision};
+use highwater_plan::{InferredColumns, TypeNode};
+
+/// `fields` as the columns that were inferred from this [`input`](InferredColumns::input).
+pub(super) fn inferred_columns(input: &str, fields: &[Field]) -> Result<InferredColumns> {
+    Ok(InferredColumns {
+        input: input.to_owned(),
+        columns: encode(fields)?,
+        after_0_4: true,
+        options: Default::default(),
+    })
+}
 
 /// The nodes of each of `fields`, with the types that a table gives them.
 pub(super) fn encode(fields: &[Field]) -> Result<Vec<Vec<TypeNode>>> {

@@ -49,11 +49,6 @@ pub(crate) fn columns_of(fields: &[Field], quotes_namesakes: bool) -> Result<Vec
     fields.iter().zip(identifiers(fields.iter().map(Field::name).collect(), true)).map(column).collect()
 }
 
-/// `field`, which is a time or a timestamp, with this many decimal places of seconds.
-pub(crate) fn with_precision(field: Field, digits: u8) -> Field {
-    DeclaredField { precision: Some(digits), ..DeclaredField::of(&field) }.on(field)
-}
-
 /// True if a column can be read from a file's values of this type.
 pub(crate) fn has_column_type(data_type: &DataType) -> bool {
     match data_type {
