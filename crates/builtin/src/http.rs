@@ -3,15 +3,17 @@
 //! ```text
 //! 'url' = 'https://crm.example.com/customers/{name}'      {name} stands for the value of column `name`, percent-encoded
 //! ```
-//! A response is one record in the table's format; 404 and 410 mean that there is no row. If there is no response in
+//! A response has the [matches](answer) in the table's format; 404 and 410 mean that there is no row. If there is no response in
 //! time, or the service cannot respond now (408, 429, 5xx), the request is repeated after a pause that grows each time,
-//! or after `Retry-After`, which pauses all lookups of the table. Any other response ends the run. Messages show references in the address as they are
-//! written, not their values.
+//! or after `Retry-After`, which pauses all lookups of the table. Any other response ends the run, unless it concerns
+//! only its key and `on_error` tolerates it. Messages show references in the address as they are written, not their values.
 //!
 //! A table can be [written](sink), too.
 
+mod answer;
 #[doc(hidden)]
 pub mod content_encoding;
+mod headers;
 mod json_array;
 mod listener;
 mod probe;
@@ -22,8 +24,12 @@ pub mod source;
 pub use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::passwords::mask_passwords;
 
-use arrow::array::{ArrayRef, BinaryArray};
+use answer::{Answer, AnswerReader, TOLERATE};
+use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, SchemaRef};
+use content_encoding::ContentEncoding;
+use headers::Header;
+use highwater_connector::bad::Refused;
 use highwater_connector::certificates::Authorities;
 use highwater_connector::key_text::{described, texts};
 use highwater_connector::lookup_options::lookup_limits;
@@ -31,18 +37,22 @@ use highwater_connector::pause::{PAUSE_MAX, Pause};
 use highwater_connector::probe::Probe;
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_connector::{
-    Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Preset, Secret, Sink, SinkInput, Source,
+    Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Options, Preset, Secret, Sink, SinkInput, Source,
     Table, Takes,
 };
-use highwater_core::batch::{Batch, batch_of, from_arrow};
+use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use highwater_format::declared::column_called;
-use highwater_format::{Decode, Format};
-use reqwest::{StatusCode, Url};
+use highwater_format::Format;
+use highwater_format::bad_records::OnBad;
+use reqwest::header::{self, CONTENT_ENCODING};
+use reqwest::redirect::Policy;
+use reqwest::{Response, StatusCode, Url};
 use std::sync::Arc;
 use std::time::Duration;
+use tracing::warn;
 
 /// `url`: the address of a row.
 pub const URL: OptionSpec = OptionSpec::both(
@@ -60,6 +70,14 @@ pub const AUTHORIZATION: OptionSpec = OptionSpec::both(
     "the value of the `Authorization` header, preferably with a secret reference: `Bearer ${env:TOKEN}`",
 );
 
+/// `http.source.lookup.header.*`: a header of each lookup.
+pub const LOOKUP_HEADER: OptionSpec = OptionSpec::both(
+    "http.source.lookup.header.*",
+    Takes::Secret,
+    Preset::None(""),
+    "a header to add to each lookup; use references for secrets",
+);
+
 /// `http.ca-certificate`: the trusted authorities.
 pub const CA_CERTIFICATE: OptionSpec = OptionSpec::both(
     "http.ca-certificate",
@@ -72,6 +90,7 @@ pub const CA_CERTIFICATE: OptionSpec = OptionSpec::both(
 pub const OPTIONS: &[&OptionSpec] = &[
     &URL,
     &AUTHORIZATION,
+    &LOOKUP_HEADER,
     &CA_CERTIFICATE,
     &CACHE_ROWS,
     &CACHE_TTL,
@@ -141,10 +160,13 @@ struct Service {
     /// The columns that a response has, by index into `schema`.
     values: Vec<usize>,
     format: Format,
+    on_bad: OnBad,
+    /// See [`AnswerReader::is_unique`].
+    is_unique: bool,
     /// The URL as written in the definition, with secrets masked, for messages.
     url: String,
     parts: Vec<Part>,
-    authorization: Option<Secret>,
+    headers: Vec<Header>,
     authorities: Authorities,
     timeout: Duration,
     retry: RetryPolicy,
@@ -258,16 +280,18 @@ impl HttpLookup {
             key: key.clone(),
             values,
             format,
+            on_bad: answer::on_bad(options)?,
+            is_unique: !table.primary_key.is_empty() && table.primary_key.iter().all(|column| named.contains(column)),
             parts,
             url,
-            authorization: options.unresolved(&AUTHORIZATION).map(Secret::new),
+            headers: lookup_headers(options)?,
             authorities: Authorities::read(options, (&CA_CERTIFICATE).into()),
             timeout: options.duration(&TIMEOUT)?,
             retry: RetryPolicy { retries: options.whole(&RETRIES)?, retry_after_max: PAUSE_MAX },
             pause: Pause::default(),
         };
         // fails now if the format does not support these columns
-        service.decoder()?;
+        service.reader()?;
         let limits = lookup_limits(options, 1)?;
         Ok(HttpLookup { schema, key, service: Arc::new(service), limits })
     }
@@ -289,13 +313,12 @@ impl Lookup for HttpLookup {
     fn open(&self, context: &Context) -> Result<Box<dyn Asker>> {
         let service = Arc::clone(&self.service);
         let parts = resolved(&service.parts)?;
-        let authorization = service.authorization.as_ref().map(Secret::reveal).transpose()?;
         let runtime = local_runtime()?;
-        let client = service.authorities.client()?.timeout(service.timeout).build();
+        let client = service.authorities.client()?.default_headers(headers::resolve(&service.headers)?);
+        let client = client.redirect(redirects(&service.headers)).timeout(service.timeout).build();
         Ok(Box::new(HttpClient {
             parts,
-            authorization,
-            decoder: service.decoder()?,
+            reader: service.reader()?,
             runtime,
             client: client.map_err(|error| Error::unavailable(describe(&error)))?,
             clock: Arc::clone(&context.clock),
@@ -309,8 +332,14 @@ impl Lookup for HttpLookup {
 }
 
 impl Service {
-    fn decoder(&self) -> Result<Box<dyn Decode>> {
-        self.format.decoder(&self.schema, &self.values)
+    fn reader(&self) -> Result<AnswerReader> {
+        Ok(AnswerReader {
+            format: self.format.clone(),
+            decoder: self.format.decoder(&self.schema, &self.values)?,
+            on_bad: self.on_bad,
+            is_unique: self.is_unique,
+            refused: Vec::new(),
+        })
     }
 }
 
@@ -319,8 +348,7 @@ struct HttpClient {
     service: Arc<Service>,
     /// The address, with its references resolved.
     parts: Vec<Part>,
-    authorization: Option<String>,
-    decoder: Box<dyn Decode>,
+    reader: AnswerReader,
     runtime: tokio::runtime::Runtime,
     client: reqwest::Client,
     clock: Arc<dyn Clock>,
@@ -328,59 +356,59 @@ struct HttpClient {
 
 impl Asker for HttpClient {
     fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>> {
-        (0..keys.num_rows()).map(|row| self.fetch_row(&keys.slice(row, 1))).collect()
+        (0..keys.num_rows()).map(|row| self.fetch_rows(&keys.slice(row, 1))).collect()
+    }
+
+    fn take_refused(&mut self) -> Vec<Refused> {
+        std::mem::take(&mut self.reader.refused)
     }
 }
 
 impl HttpClient {
-    fn fetch_row(&mut self, key: &Batch) -> Result<Batch> {
+    fn fetch_rows(&mut self, key: &Batch) -> Result<Batch> {
         let values = texts(key)?;
         let service = Arc::clone(&self.service);
-        let place = |error: Error| error.within(format!("GET {} for {}", service.url, described(key, &values)));
-        let Some(url) = self.address(&values) else { return Ok(Batch::new_empty(Arc::clone(&self.service.schema))) };
+        let request = format!("GET {} for {}", service.url, described(key, &values));
+        let place = |error: Error| error.within(request.clone());
+        let no_rows = || Ok(Batch::new_empty(Arc::clone(&service.schema)));
+        let Some(url) = self.address(&values) else { return no_rows() };
         let url = Url::parse(&url).map_err(|error| place(Error::invalid(format!("it is not an address: {error}"))))?;
         let clock = self.clock.as_ref();
-        let body = service.retry.run(clock, || {
+        let answer = service.retry.run(clock, || {
             service.pause.wait(clock);
-            let body = self.send(url.clone());
+            let answer = self.send(url.clone());
             // A request that does not wait for the pause ends the run, which the others must not hold up.
-            if let Err(Failure::Transient(_, Some(after))) = body
+            if let Err(Failure::Transient(_, Some(after))) = answer
                 && after <= PAUSE_MAX
                 && service.retry.retries > 0
             {
                 service.pause.extend(after, clock);
             }
-            body
+            answer
         });
-        let body = body.map_err(|error| match error.kind() {
+        let answer = answer.map_err(|error| match error.kind() {
             ErrorKind::Unavailable if error.advice().is_none() => {
                 place(error.help("check that the service answers, or raise 'lookup.retries' and 'lookup.timeout'"))
             }
             _ => place(error),
         })?;
-        self.row(key, body).map_err(place)
+        let found = self.reader.read(answer, &request).map_err(place)?;
+        found.map_or_else(no_rows, |found| self.with_key(key, &found))
     }
 
-    /// Decodes a response into the row of `key`; without `body` there is no row.
-    fn row(&mut self, key: &Batch, body: Option<Vec<u8>>) -> Result<Batch> {
+    /// Adds the columns of `key` to each of the `found` rows.
+    fn with_key(&self, key: &Batch, found: &Batch) -> Result<Batch> {
         let schema = Arc::clone(&self.service.schema);
-        let Some(body) = body else { return Ok(Batch::new_empty(schema)) };
-        let record = BinaryArray::from_iter_values([body.trim_ascii()]);
-        self.decoder.prepare(&record)?;
-        let row = self.decoder.decode(&record);
-        let row = row.map_err(|bad| {
-            let help = "a response must be one record in the table's 'format'";
-            Error::new(ErrorKind::Data, format!("the answer cannot be read: {}", bad.reason)).help(help)
-        })?;
+        let keys = take_rows(key, vec![0; found.num_rows()])?;
         let mut columns: Vec<Option<ArrayRef>> = vec![None; schema.fields().len()];
         for (place, column) in self.service.key.iter().enumerate() {
-            columns[*column] = Some(Arc::clone(key.column(place)));
+            columns[*column] = Some(Arc::clone(keys.column(place)));
         }
         for (place, column) in self.service.values.iter().enumerate() {
-            columns[*column] = Some(Arc::clone(row.column(place)));
+            columns[*column] = Some(Arc::clone(found.column(place)));
         }
         let columns = columns.into_iter().map(|column| column.expect("a column is of the key or of the answer"));
-        batch_of(schema, columns.collect(), 1)
+        batch_of(schema, columns.collect(), found.num_rows())
     }
 
     /// The address for the values of a key; none if no address can name it.
@@ -399,43 +427,76 @@ impl HttpClient {
         Some(url)
     }
 
-    /// Sends the request once. Returns the body of the response; none if there is no row.
-    fn send(&self, url: Url) -> std::result::Result<Option<Vec<u8>>, Failure> {
+    /// Sends the request once.
+    fn send(&self, url: Url) -> std::result::Result<Answer, Failure> {
         self.runtime.block_on(async {
-            let mut request = self.client.get(url);
-            if let Some(authorization) = &self.authorization {
-                request = request.header("authorization", authorization);
-            }
-            let mut response = request.send().await.map_err(|error| self.service.authorities.failure(error))?;
+            let response = self.client.get(url).send().await;
+            let response = response.map_err(|error| self.service.authorities.failure(error))?;
             let status = response.status();
             let passes = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+            let unexpected = || Error::invalid(format!("the service answered with status {status}"));
             match status {
-                StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::NO_CONTENT => return Ok(None),
+                StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::NO_CONTENT => Ok(Answer::Missing),
+                _ if status.is_success() => read_body(response).await,
                 _ if status.is_server_error() || passes => {
-                    return Err(Failure::of_status(status, response.headers(), self.clock.wall()));
+                    Err(Failure::of_status(status, response.headers(), self.clock.wall()))
                 }
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                     let error = Error::invalid(format!("the service denies access: {status}")).external();
-                    return Err(error.help("look at 'http.authorization'").into());
+                    Err(error.help("look at 'http.authorization' and 'http.source.lookup.header.*'").into())
                 }
-                _ if !status.is_success() => {
-                    let error =
-                        Error::invalid(format!("the service answered with status {status}")).help("look at 'url'");
-                    let is_about_key = matches!(status.as_u16(), 400 | 414 | 422);
-                    return Err(if is_about_key { error } else { error.external() }.into());
+                StatusCode::BAD_REQUEST | StatusCode::URI_TOO_LONG | StatusCode::UNPROCESSABLE_ENTITY => {
+                    Ok(Answer::Bad(unexpected().help(format!("look at 'url'; {TOLERATE}"))))
                 }
-                _ => {}
+                _ if status.is_redirection() => {
+                    let help = "write the final address as 'url': headers are not sent on to another host or port";
+                    Err(unexpected().help(help).external().into())
+                }
+                _ => Err(unexpected().help("look at 'url'").external().into()),
             }
-            let mut body = Vec::new();
-            while let Some(more) = response.chunk().await? {
-                body.extend_from_slice(&more);
-                if body.len() > RESPONSE_BYTES_MAX {
-                    return Err(Error::data(format!("its answer has more than {RESPONSE_BYTES_MAX} bytes")).into());
-                }
-            }
-            Ok(Some(body))
         })
     }
+}
+
+/// Reads and decompresses the body of a successful `response`.
+async fn read_body(mut response: Response) -> std::result::Result<Answer, Failure> {
+    let bad = |reason: String| Answer::Bad(Error::data(reason).help(TOLERATE));
+    let too_large = || bad(format!("its answer has more than {RESPONSE_BYTES_MAX} bytes"));
+    let mut body = Vec::new();
+    while let Some(more) = response.chunk().await? {
+        body.extend_from_slice(&more);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Ok(too_large());
+        }
+    }
+    let encoding = response.headers().get(CONTENT_ENCODING).and_then(|name| ContentEncoding::named(name.as_bytes()));
+    let Some(encoding) = encoding else { return Ok(Answer::Body(body)) };
+    Ok(match encoding.decompress(&body, RESPONSE_BYTES_MAX) {
+        Ok(content) => content.map_or_else(too_large, Answer::Body),
+        Err(error) => bad(format!("its answer cannot be decompressed: {error}")),
+    })
+}
+
+/// The headers of a lookup. Of those with the same name, the last one counts.
+fn lookup_headers(options: &Options) -> Result<Vec<Header>> {
+    let mut all = Vec::new();
+    for header in headers::read(options, &sink::HEADER, &[]) {
+        // Releases have accepted any name of this form in a lookup table.
+        all.extend(header.inspect_err(|error| warn!("http: {error}, so lookups do not send it")).ok());
+    }
+    all.extend(options.unresolved(&AUTHORIZATION).map(|text| (header::AUTHORIZATION, Secret::new(text))));
+    all.into_iter().map(Ok).chain(headers::read(options, &LOOKUP_HEADER, &[])).collect()
+}
+
+/// Follows redirects. The client drops only `Authorization` on the way to another origin, so other `headers` must not go there.
+fn redirects(headers: &[Header]) -> Policy {
+    if headers.iter().all(|(name, _)| *name == header::AUTHORIZATION) {
+        return Policy::default();
+    }
+    Policy::custom(|attempt| {
+        let is_same_origin = attempt.previous().iter().all(|url| url.origin() == attempt.url().origin());
+        if is_same_origin { Policy::default().redirect(attempt) } else { attempt.stop() }
+    })
 }
 
 /// True for types whose values can be written in one way only.

@@ -979,6 +979,10 @@ pub trait Asker {
     /// They end the run: [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if all retries fail,
     /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) if a response cannot be read. Both name the key.
     fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>>;
+    /// The bad records that the last call of [`Asker::ask`] tolerated, as the table's [`OnError`](bad::OnError) says.
+    fn take_refused(&mut self) -> Vec<Refused> {
+        Vec::new()
+    }
 }
 
 /// The parts of a running process that connectors use.

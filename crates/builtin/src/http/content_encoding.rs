@@ -1,4 +1,4 @@
-//! Decompresses the bodies of webhooks.
+//! Decompresses the bodies of webhooks, and the answers to lookups.
 
 use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use std::io::{self, Read};

@@ -4,11 +4,11 @@
 //! all queues pause, so an overloaded service can recover. The process tracks the progress of each queue, and repeats
 //! no acknowledged request. An array of rows that is too large is sent in [parts](highwater_connector::parts).
 
+use super::headers::{self, Header};
 use super::{Address, Part, json_array, resolved};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder, StringBuilder, UInt64Builder};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
 use futures_util::future::join_all;
-use highwater_connector::Secret;
 use highwater_connector::certificates::Authorities;
 use highwater_connector::idempotent::Writer;
 use highwater_connector::parts::Parts;
@@ -20,7 +20,6 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
-use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, Response, StatusCode, Url, redirect};
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -106,7 +105,7 @@ pub(super) struct Endpoint {
     pub(super) address: Address,
     pub(super) method: Method,
     /// A later header replaces an earlier one of the same name.
-    pub(super) headers: Vec<(HeaderName, Secret)>,
+    pub(super) headers: Vec<Header>,
     pub(super) authorities: Authorities,
     pub(super) timeout: Duration,
     pub(super) queues: u64,
@@ -189,11 +188,7 @@ impl RequestWriter {
     }
 
     pub(super) fn new(endpoint: &Arc<Endpoint>, clock: &Arc<dyn Clock>) -> Result<Self> {
-        let mut headers = HeaderMap::new();
-        for (name, value) in &endpoint.headers {
-            let wrong = |_| Error::invalid(format!("the value of header '{name}' has a control character"));
-            headers.insert(name, HeaderValue::try_from(value.reveal()?).map_err(wrong)?);
-        }
+        let headers = headers::resolve(&endpoint.headers)?;
         // a redirect may turn a POST into a GET, whose success would acknowledge a row that was never delivered
         let client = endpoint.authorities.client()?.redirect(redirect::Policy::none());
         let client = client.default_headers(headers).timeout(endpoint.timeout).build();

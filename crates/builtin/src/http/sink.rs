@@ -25,7 +25,7 @@ use highwater_format::{Encode, Format, encode_unless_deleted};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reqwest::Method;
-use reqwest::header::{self, HeaderName};
+use reqwest::header;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use xxhash_rust::xxh3::xxh3_64;
@@ -43,7 +43,7 @@ pub const HEADER: OptionSpec = OptionSpec::writing(
     "http.sink.header.*",
     Takes::Secret,
     Preset::None(""),
-    "a header to add to each request; use references for secrets",
+    "a header to add to each request, also to lookups; use references for secrets",
 );
 
 /// `http.sink.request.batch.size`: the maximum number of rows in a request.
@@ -123,12 +123,8 @@ pub fn new(table: &Table) -> Result<Arc<dyn Sink>> {
 fn endpoint(options: &Options, address: Address, format: &Format) -> Result<Endpoint> {
     let mut headers = vec![(header::CONTENT_TYPE, Secret::new(content_type(format)))];
     headers.extend(options.unresolved(&AUTHORIZATION).map(|text| (header::AUTHORIZATION, Secret::new(text))));
-    for (name, value) in options.each(&HEADER) {
-        let own = ["idempotency-key", "content-length", "transfer-encoding"];
-        let header = name.parse().ok().filter(|header: &HeaderName| !own.contains(&header.as_str()));
-        let wrong =
-            || options.name_error(HEADER.of(name), Error::invalid(format!("'{name}' is no header that can be set")));
-        headers.push((header.ok_or_else(wrong)?, Secret::new(value.text.as_str())));
+    for header in super::headers::read(options, &HEADER, &["idempotency-key"]) {
+        headers.push(header?);
     }
     Ok(Endpoint {
         address,

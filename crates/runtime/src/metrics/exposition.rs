@@ -98,7 +98,7 @@ const STEPS: [Series; 30] = [
     Series {
         name: "step_bad_records",
         about: "Records that could not be read, in tables that tolerate errors",
-        of: &[Role::Source],
+        of: &[Role::Source, Role::Lookup],
         read: Read::Count(|cells| &cells.bad_records),
     },
     Series {

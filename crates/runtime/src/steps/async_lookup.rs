@@ -13,6 +13,7 @@ mod cache;
 mod joiner;
 pub(crate) mod pacing;
 
+use super::failing_rows::count_bad_records;
 use super::setup::with_state;
 use super::{Rows, Site, epoch_of};
 use crate::epochs::output_port::OutputPort;
@@ -22,6 +23,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::row::{RowConverter, SortField};
 use cache::Cache;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use highwater_connector::bad::Refused;
 use highwater_connector::{Asking, Context, Lookup};
 use highwater_core::batch::changes::weights;
 use highwater_core::batch::keys::nulls_in;
@@ -141,6 +143,7 @@ struct Waiting {
 
 /// The lookup operator's cache, its open requests and its threads.
 struct AsyncLookup {
+    table: String,
     joiner: Joiner,
     /// The columns of the input that are the key.
     keys: Vec<usize>,
@@ -184,6 +187,8 @@ struct Request {
 struct Response {
     keys: Vec<Key>,
     results: Result<Vec<Batch>>,
+    /// The bad records that the table has tolerated.
+    refused: Vec<Refused>,
     elapsed: Duration,
 }
 
@@ -200,6 +205,7 @@ impl AsyncLookup {
         let fields = request_keys.fields().iter().map(|field| SortField::new(field.data_type().clone()));
         let limits = step.lookup.asking();
         Ok(AsyncLookup {
+            table: step.table.clone(),
             joiner: Joiner::new(step, schema, site.local.plan.steps[site.id].emit == Emit::Updating),
             keys: step.keys.clone(),
             coder: RowConverter::new(fields.collect()).map_err(from_arrow)?,
@@ -305,7 +311,7 @@ impl AsyncLookup {
     fn poll_responses(&mut self, mut on_result: impl FnMut(u64, usize, &LookupResult)) -> Result<()> {
         loop {
             let Some(threads) = &self.threads else { return Ok(()) };
-            let Response { keys, results, elapsed } = match threads.responses.try_recv() {
+            let Response { keys, results, refused, elapsed } = match threads.responses.try_recv() {
                 Ok(response) => response,
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => return Err(Error::internal("a lookup thread panicked")),
@@ -314,6 +320,7 @@ impl AsyncLookup {
             if results.len() != keys.len() {
                 return Err(Error::internal(format!("{} answers to {} keys", results.len(), keys.len())));
             }
+            count_bad_records(&self.site, self.site.id, &self.table, &refused);
             self.site.counters.count_lookup_response(elapsed);
             self.pace.record_response(elapsed);
             let now = self.site.local.context.clock.monotonic();
@@ -395,8 +402,9 @@ impl Threads {
                         Err(error) => Err(error.clone()),
                     };
                     let results = results.map_err(|error| error.within(place.clone()));
+                    let refused = client.as_mut().map(|client| client.take_refused()).unwrap_or_default();
                     let elapsed = context.clock.monotonic().saturating_sub(since);
-                    if sender.send(Response { keys, results, elapsed }).is_err() || wake.activate().is_err() {
+                    if sender.send(Response { keys, results, refused, elapsed }).is_err() || wake.activate().is_err() {
                         return;
                     }
                 }

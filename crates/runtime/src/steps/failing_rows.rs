@@ -138,20 +138,25 @@ impl Screen {
 
 /// Counts and samples `refused` as bad records of `source`. Returns their dead letters, if the source has a table for them.
 pub(crate) fn report_bad_records(site: &Site, source: StepId, refused: &[Refused]) -> Result<Vec<Batch>> {
+    let Action::Source(step) = &site.local.plan.steps[source].action else { return Ok(Vec::new()) };
+    count_bad_records(site, source, &step.table, refused);
+    let has_letters = step.bad.dead_letters && !refused.is_empty();
+    has_letters.then(|| dead_letters(&step.table, refused)).into_iter().collect()
+}
+
+/// Counts `refused` as bad records of step `id`, which reads `table`, and keeps the newest as a sample.
+pub(super) fn count_bad_records(site: &Site, id: StepId, table: &str, refused: &[Refused]) {
+    let Some(newest) = refused.last() else { return };
     let local = &site.local;
-    let (Action::Source(step), Some(newest)) = (&local.plan.steps[source].action, refused.last()) else {
-        return Ok(Vec::new());
-    };
-    local.counters(source).count_read(0, refused.len());
+    local.counters(id).count_read(0, refused.len());
     let sample = Sample {
         at: local.context.clock.wall(),
-        table: step.table.clone(),
+        table: table.to_owned(),
         place: newest.origin.place.clone(),
         reason: shortened(&newest.reason),
         content: newest.record.as_ref().map(|record| shortened(&String::from_utf8_lossy(record))),
     };
     local.metrics.samples.lock().merge(Samples { refused: [sample].into(), ..Samples::default() });
-    step.bad.dead_letters.then(|| dead_letters(&step.table, refused)).into_iter().collect()
 }
 
 /// The bad record for `row`: its values as a JSON object, if JSON can hold them.

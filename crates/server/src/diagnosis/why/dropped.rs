@@ -67,6 +67,9 @@ impl Analyzer<'_> {
             let text = format!("{dropped} of the last {all} records of table \"{}\" were bad", self.0.table(id));
             return Some(Cause::new(Reason::BadRecords, text).help(BAD_HELP));
         }
+        if step.role == Role::Lookup {
+            return Some(bad_answers(step, dropped));
+        }
         Some(late_rows(step, dropped).help(
             "did one row with a time far ahead move the watermark? 'scan.watermark.max-future' refuses such rows; a longer \
              watermark delay waits for late ones",
@@ -80,6 +83,8 @@ impl Analyzer<'_> {
             let records = if dropped == 1 { "record" } else { "records" };
             let text = format!("table \"{}\" has just had {dropped} bad {records}", self.0.table(id));
             Cause::new(Reason::BadRecords, text).help(BAD_HELP)
+        } else if step.role == Role::Lookup {
+            bad_answers(step, dropped)
         } else {
             late_rows(step, dropped)
                 .help("a longer watermark delay waits for such rows; the web console shows where they come from")
@@ -96,6 +101,11 @@ impl Analyzer<'_> {
             && late > sum(step, |worker| worker.rows_out)
             && tables.any(|(_, table)| (late..=2 * late).contains(&sum(table, |worker| worker.rows_out)))
     }
+}
+
+fn bad_answers(step: &StepFacts, count: u64) -> Cause {
+    let records = if count == 1 { "record" } else { "records" };
+    Cause::new(Reason::BadRecords, format!("the answers to {} have had {count} bad {records}", step.name)).help(BAD_HELP)
 }
 
 fn late_rows(step: &StepFacts, count: u64) -> Cause {
