@@ -2,7 +2,7 @@
 
 use crate::{OptionSpec, Options, Preset, Takes};
 use arrow::array::{Array, ArrayRef, BinaryArray, Int32Array, Int64Array, StringArray};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::bad_records::{DecodedRows, Decoding, OnBad, decode_with_policy};
@@ -107,6 +107,18 @@ pub static DEAD_LETTER: LazyLock<SchemaRef> = LazyLock::new(|| {
         field("topic", DataType::Utf8, true),
         field("partition", DataType::Int32, true),
         field("offset", DataType::Int64, true),
+    ]))
+});
+
+/// The further columns of a dead letter, with which its record can be replayed. A plan has only those that the table of dead letters
+/// declares, so that the others do not change its fingerprint.
+pub static RECORD_METADATA: LazyLock<SchemaRef> = LazyLock::new(|| {
+    let name = Field::new("key", DataType::Utf8, false);
+    let value = Field::new("value", DataType::Binary, true);
+    Arc::new(Schema::new(vec![
+        Field::new("key", DataType::Binary, true),
+        Field::new_map("headers", "entries", name, value, false, true),
+        Field::new("timestamp", DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into())), true),
     ]))
 });
 

@@ -560,6 +560,10 @@ pub trait Split {
     fn record(&self, row: usize) -> Option<Vec<u8>> {
         self.wrapped()?.record(row)
     }
+    /// One row of [`RECORD_METADATA`](bad::RECORD_METADATA) for the record of the last poll that has this `origin`, if records have any.
+    fn record_metadata(&self, origin: &Origin) -> Option<Batch> {
+        self.wrapped()?.record_metadata(origin)
+    }
     /// The bad records that the last call of [`Split::poll`] skipped. The connector finds in the
     /// table's options how to treat them, by [`OnError`](bad::OnError).
     fn take_refused(&mut self) -> Vec<Refused> {

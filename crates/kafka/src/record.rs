@@ -11,6 +11,7 @@
 
 mod changes;
 mod keys;
+mod replay;
 mod schema_ids;
 
 use crate::consume::Record;
@@ -24,6 +25,7 @@ use arrow::compute::{take, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimestampMicrosecondType};
 use arrow::error::ArrowError;
 use changes::ChangeMetadata;
+use highwater_connector::bad::OnError;
 use highwater_connector::chunks::deletions;
 use highwater_connector::formats::FORMAT;
 use highwater_connector::metadata::convert;
@@ -40,6 +42,7 @@ use highwater_format::declared::{column_called, same_name};
 use highwater_format::schemas::Registry;
 use highwater_format::{BadRecord, Decode, Encode, Format, MessageSplitter, encode_unless_deleted};
 use keys::{JsonKeys, KeyCheck};
+use replay::ReplayMetadata;
 use schema_ids::{KEY_HEADER, VALUE_HEADER, remove_headers, with_prefix};
 use std::ops::Range;
 use std::sync::Arc;
@@ -85,6 +88,8 @@ pub(crate) struct Layout {
     primary: Vec<usize>,
     /// True if records are read as upserts.
     upserts: bool,
+    /// True if bad records become dead letters.
+    has_dead_letters: bool,
     /// True if the table names no format for a key whose columns are in the value, too.
     assumes_key_format: bool,
     id_headers: IdHeaders,
@@ -176,7 +181,7 @@ impl Layout {
             value: value.format.registry().map(|_| VALUE_HEADER),
         };
         let table = Arc::clone(schema);
-        let layout = Layout { table, key, value, metadata, primary, upserts: false, assumes_key_format, id_headers };
+        let layout = Layout { table, key, value, metadata, primary, upserts: false, has_dead_letters: false, assumes_key_format, id_headers };
         match layout.value.format.changes() {
             true if except_key => {
                 let error = options.wrong(&VALUE_INCLUDE, "a changelog format needs all columns in the value");
@@ -209,7 +214,7 @@ impl Layout {
             let error = options.wrong(&CHANGELOG, "an upsert table needs a PRIMARY KEY");
             return Err(error.help("declare PRIMARY KEY (…) NOT ENFORCED with the columns of the record's key"));
         }
-        Ok(Layout { upserts, ..layout })
+        Ok(Layout { upserts, has_dead_letters: OnError::of(options)?.dead_letters.is_some(), ..layout })
     }
 
     /// Passes the topic to the formats, by which they find their schemas.
@@ -321,6 +326,7 @@ impl Layout {
             split_message: self.value.format.message_splitter(),
             id_headers: self.id_headers,
             of_changes,
+            has_dead_letters: self.has_dead_letters,
             gives,
             primary,
         })
@@ -440,6 +446,7 @@ pub(crate) struct RowReader {
     split_message: MessageSplitter,
     id_headers: IdHeaders,
     of_changes: ChangeMetadata,
+    has_dead_letters: bool,
     gives: Gives,
     /// Indexes of the PRIMARY KEY's columns in `schema`.
     primary: Vec<usize>,
@@ -453,6 +460,7 @@ pub(crate) struct RecordBuffer {
     split_message: MessageSplitter,
     id_headers: IdHeaders,
     metadata: Vec<metadata::Column>,
+    replay: Option<ReplayMetadata>,
     samples: Vec<(usize, Vec<u8>)>,
     samples_max: usize,
 }
@@ -462,6 +470,8 @@ pub(crate) struct Parts {
     values: BinaryArray,
     keys: Option<BinaryArray>,
     metadata: Vec<ArrayRef>,
+    /// The metadata for dead letters, if the table has them.
+    replay: Option<Batch>,
     /// Index and key of the first records that have both key and value, for the [`KeyCheck`].
     samples: Vec<(usize, Vec<u8>)>,
 }
@@ -487,14 +497,16 @@ impl RecordBuffer {
             keys.append_option((self.decodes_all_keys || value.is_none()).then(key).flatten());
         }
         self.metadata.iter_mut().for_each(|column| column.push(record));
+        self.replay.iter_mut().for_each(|replay| replay.push(record));
     }
 
     /// The collected records.
-    pub(crate) fn finish(self) -> Parts {
-        let RecordBuffer { mut values, keys, metadata, samples, .. } = self;
+    pub(crate) fn finish(self) -> Result<Parts> {
+        let RecordBuffer { mut values, keys, metadata, replay, samples, .. } = self;
         let values = values.finish();
         let metadata = metadata.into_iter().map(|column| column.finish(values.len())).collect();
-        Parts { keys: keys.map(|mut keys| keys.finish()), metadata, values, samples }
+        let replay = replay.map(|replay| replay.finish(values.len())).transpose()?;
+        Ok(Parts { keys: keys.map(|mut keys| keys.finish()), metadata, replay, values, samples })
     }
 }
 
@@ -502,6 +514,11 @@ impl Parts {
     /// The value of record `at`; none for a tombstone.
     pub(crate) fn value(&self, at: usize) -> Option<Vec<u8>> {
         (at < self.values.len() && self.values.is_valid(at)).then(|| self.values.value(at).to_vec())
+    }
+
+    /// The metadata for the dead letter of record `at`, as one row.
+    pub(crate) fn replay_metadata(&self, at: usize) -> Option<Batch> {
+        Some(self.replay.as_ref()?.slice(at, 1))
     }
 }
 
@@ -546,6 +563,7 @@ impl RowReader {
             split_message: self.split_message,
             id_headers: self.id_headers,
             metadata: self.kinds.iter().map(|kind| metadata::Column::new(kind, topic, partition)).collect(),
+            replay: self.has_dead_letters.then(|| ReplayMetadata::new(topic, partition, self.id_headers.value)),
             samples: Vec::new(),
             samples_max: if self.key_check.is_some() { keys::SAMPLES } else { 0 },
         }
@@ -587,7 +605,7 @@ impl RowReader {
                 let decoded = self.value.decode(&nothing)?;
                 return self.of_changes.add_to(
                     decoded,
-                    &Parts { values: nothing, keys: None, metadata, samples: Vec::new() },
+                    &Parts { values: nothing, keys: None, metadata, replay: None, samples: Vec::new() },
                     0..1,
                 );
             }

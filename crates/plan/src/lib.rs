@@ -484,7 +484,7 @@ pub enum Action {
     /// The rows of all inputs.
     Union,
     /// Dead letters: the records that its input, a source, leaves out, and the rows that fail behind it, as rows of
-    /// [`DEAD_LETTER`](highwater_connector::bad::DEAD_LETTER).
+    /// [`DEAD_LETTER`](highwater_connector::bad::DEAD_LETTER), followed by any of [`RECORD_METADATA`](highwater_connector::bad::RECORD_METADATA).
     DeadLetters,
     /// Writes a table.
     Sink(SinkStep),

@@ -49,12 +49,12 @@ use crate::epochs::reports::Reports;
 use crate::exchange::Packet;
 use crate::metrics::StepCounters;
 use crate::steps::async_lookup::pacing::lookups_of;
+use crate::steps::dead_letters::dead_letters;
 use crate::steps::poller::Poller;
 use alignment::Alignment;
 use bootstrap::{Backlog, awaited_tables, log_wait};
 use commits::{CommitReader, has_whole_commits};
 use footprint::Footprint;
-use highwater_connector::bad::dead_letters;
 use highwater_connector::{Gives, Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
@@ -561,7 +561,8 @@ impl Reader {
         let refused =
             letters.borrow_mut().take(&self.step.table, self.epoch, &self.sources.acknowledgements, &self.local)?;
         if !refused.is_empty() {
-            outbox.push(Event::DeadLetters(dead_letters(&self.step.table, &refused)?));
+            let letters = dead_letters(&self.local.plan, self.id, &self.step.table, &refused, |_| None)?;
+            outbox.push(Event::DeadLetters(letters));
         }
         Ok(())
     }

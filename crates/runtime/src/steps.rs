@@ -9,6 +9,7 @@
 
 pub(crate) mod async_calls;
 pub(crate) mod async_lookup;
+pub(crate) mod dead_letters;
 pub(crate) mod epoch_buffer;
 pub(crate) mod failing_rows;
 pub(crate) mod first_phase;

@@ -8,6 +8,7 @@ use crate::consume::{QueueItem, is_unreadable_batch, unreadable_batch};
 use crate::record::{Parts, Reading, RowReader};
 use highwater_connector::bad::{Origin, RecordMap, Refused};
 use highwater_connector::{Context, Polled, Split};
+use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Watermark};
 use highwater_format::bad_records::{OnBad, decode_with_policy};
@@ -210,7 +211,7 @@ impl Split for KafkaSplit {
         if let Some(gathered) = gathered {
             // without room to spare, every other batch would outgrow its buffer and be copied
             self.batch_bytes = bytes + bytes / 16;
-            let parts = gathered.finish();
+            let parts = gathered.finish()?;
             self.reader.prepare(&parts).map_err(|error| error.within(self.origin_of(0).place))?;
             self.reader.check_keys(&parts).map_err(|(record, error)| error.within(self.origin_of(record).place))?;
             let decoded = decode_with_policy(Reading { reader: &mut self.reader, parts: &parts }, self.on_bad);
@@ -251,6 +252,10 @@ impl Split for KafkaSplit {
 
     fn record(&self, row: usize) -> Option<Vec<u8>> {
         self.parts.as_ref()?.value(self.record_map.record_of(row))
+    }
+
+    fn record_metadata(&self, origin: &Origin) -> Option<Batch> {
+        self.parts.as_ref()?.replay_metadata(self.offsets.binary_search(&origin.offset?).ok()?)
     }
 
     fn take_refused(&mut self) -> Vec<Refused> {

@@ -136,11 +136,16 @@ impl RefusedRows {
         Ok(self.refusal(&deletion)?.is_none().then_some(deletion))
     }
 
-    /// The dead `letter` without the record for which its table refuses it. If that does not help, the sink ends the run.
+    /// The dead `letter` without the record for which its table refuses it, and if need be without its headers. If that does not help, the sink ends the run.
     fn without_record(&self, letter: &Batch, error: &Error) -> Result<Batch> {
         let mut letter = letter.clone();
         if let Ok(record) = self.table().index_of("record") {
             letter = self.without_value(&letter, record)?;
+        }
+        if let Ok(headers) = self.table().index_of("headers")
+            && self.refusal(&letter)?.is_some()
+        {
+            letter = self.without_value(&letter, headers)?;
         }
         let Ok(column) = self.table().index_of("reason") else { return Ok(letter) };
         // a reason may quote the record, so it is shortened as well

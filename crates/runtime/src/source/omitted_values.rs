@@ -13,11 +13,12 @@ use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use crate::operators::edge_schema;
 use crate::state::operator_state::OperatorState;
+use crate::steps::dead_letters::dead_letters;
 use crate::steps::{Rows, Site, epoch_of, least, router};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, UInt32Array};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
-use highwater_connector::bad::{Refused, dead_letters};
+use highwater_connector::bad::Refused;
 use highwater_core::batch::changes::{added, negated, weights};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
@@ -34,14 +35,17 @@ use timely::dataflow::operators::Capability;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
 /// The updates of a batch that omit values, each with its record in case it is refused.
-pub(super) type Omissions = Vec<(Omission, Refused)>;
+pub(super) type Omissions = Vec<(Omission, HeldRecord)>;
+
+/// A record that may still be refused, and its metadata for a dead letter.
+pub(super) type HeldRecord = (Refused, Option<Batch>);
 
 /// The rows that one worker has read in an epoch.
 #[derive(Default)]
 pub(super) struct PartialEpoch {
     batches: Vec<PartialRows>,
     /// The record of each omission.
-    records: Vec<Refused>,
+    records: Vec<HeldRecord>,
 }
 
 type PartialEpochs = Vec<Rc<PartialEpoch>>;
@@ -173,13 +177,16 @@ impl<'scope> HeldEpochs<'scope> {
 
 impl Reader {
     /// Treats the `errors` of omissions as `on_error` says. Returns their dead letters.
-    fn refuse(&mut self, epoch: Epoch, errors: Vec<(usize, Error)>, records: &[Refused]) -> Result<Option<Batch>> {
+    fn refuse(&mut self, epoch: Epoch, errors: Vec<(usize, Error)>, records: &[HeldRecord]) -> Result<Option<Batch>> {
         let mut refused = Vec::new();
+        let mut metadata = Vec::new();
         for (number, error) in errors {
+            let (record, of_record) = &records[number];
             if !self.step.bad.on_bad.is_tolerant() {
-                return Err(error.within(&records[number].origin.place));
+                return Err(error.within(&record.origin.place));
             }
-            refused.push(Refused { reason: error.to_string(), ..records[number].clone() });
+            refused.push(Refused { reason: error.to_string(), ..record.clone() });
+            metadata.push(of_record.clone());
         }
         if refused.is_empty() {
             return Ok(None);
@@ -188,7 +195,8 @@ impl Reader {
         self.sampler.take(epoch, &no_rows, &refused, |_| String::new());
         self.counters.count_read(0, refused.len());
         self.bad_counter.count(&self.step, 0, &refused)?;
-        self.step.bad.dead_letters.then(|| dead_letters(&self.step.table, &refused)).transpose()
+        let letters = || dead_letters(&self.local.plan, self.id, &self.step.table, &refused, |n| metadata[n].clone());
+        self.step.bad.dead_letters.then(letters).transpose()
     }
 }
 

@@ -11,7 +11,8 @@ use super::skipping::advise;
 use super::{Event, Open, Reader};
 use arrow::compute::concat_batches;
 use highwater_checkpoint::feed::BatchOrigin;
-use highwater_connector::bad::{Refused, dead_letters};
+use crate::steps::dead_letters::dead_letters;
+use highwater_connector::bad::Refused;
 use highwater_connector::{Gives, Phase, Polled, RowOrder};
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow};
 use highwater_core::error::Result;
@@ -374,7 +375,9 @@ impl Reader {
         }
         self.counters.count_read(bytes, refused.len());
         if self.step.bad.dead_letters && !refused.is_empty() {
-            outbox.push(Event::DeadLetters(dead_letters(&self.step.table, refused)?));
+            let metadata_of = |n: usize| open.split.record_metadata(&refused[n].origin);
+            let letters = dead_letters(&self.local.plan, self.id, &self.step.table, refused, metadata_of)?;
+            outbox.push(Event::DeadLetters(letters));
         }
         if rows.num_rows() > 0 {
             if self.local.mode.recorded().is_none() {

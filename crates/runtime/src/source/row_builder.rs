@@ -178,7 +178,8 @@ impl RowBuilder {
             let place = |row: usize| bad.binary_search_by_key(&row, |(row, _)| *row).err().map(|before| row - before);
             let record = self.step.bad.on_bad.is_tolerant().then(|| split.record(record_of(row))).flatten();
             let record = Refused { record, reason: String::new(), origin: split.origin(record_of(row)) };
-            Some((Omission { row: place(row)?, first: place(first).or(place(row))?, columns }, record))
+            let metadata = split.record_metadata(&record.origin);
+            Some((Omission { row: place(row)?, first: place(first).or(place(row))?, columns }, (record, metadata)))
         };
         let omissions = omissions.into_iter().filter_map(without_bad_rows).collect();
         for (row, error) in bad {

@@ -3,12 +3,13 @@
 //! Whether a row fails follows from its values, so its retraction is left out as well, and so is its replay after a restart. Neither makes
 //! another dead letter. Checkpoints count the rows that wait for their retraction, because a changed definition might let that pass.
 
+use super::dead_letters::dead_letters;
 use super::{Rows, Site, epoch_of};
 use crate::epochs::output_port::OutputPort;
 use crate::exchange::Packet;
 use crate::metrics::samples::{Sample, Samples};
 use arrow::datatypes::{Field, Schema};
-use highwater_connector::bad::{Origin, Refused, dead_letters};
+use highwater_connector::bad::{Origin, Refused};
 use highwater_core::batch::changes::{negated, weights};
 use highwater_core::batch::display::shortened;
 use highwater_core::batch::{Batch, WEIGHT, batch_of};
@@ -141,7 +142,7 @@ pub(crate) fn report_bad_records(site: &Site, source: StepId, refused: &[Refused
     let Action::Source(step) = &site.local.plan.steps[source].action else { return Ok(Vec::new()) };
     count_bad_records(site, source, &step.table, refused);
     let has_letters = step.bad.dead_letters && !refused.is_empty();
-    has_letters.then(|| dead_letters(&step.table, refused)).into_iter().collect()
+    has_letters.then(|| dead_letters(&site.local.plan, source, &step.table, refused, |_| None)).into_iter().collect()
 }
 
 /// Counts `refused` as bad records of step `id`, which reads `table`, and keeps the newest as a sample.
