@@ -668,6 +668,11 @@ pub trait Sink: Send + Sync {
     fn deletes_by_key_alone(&self) -> bool {
         self.wrapped().is_some_and(Sink::deletes_by_key_alone)
     }
+    /// The column outside the PRIMARY KEY by which a [keyed](Changes::Keyed) sink chooses one of several targets. If an update changes it,
+    /// the sink gets the deletion of the old row as well as the new row.
+    fn destination_column(&self) -> Option<usize> {
+        self.wrapped()?.destination_column()
+    }
     /// True if the sink can write an event for each change. A copy of a table that has the [event column](highwater_format::change::event)
     /// then gets it after the sink's own columns, and its changes are not consolidated.
     fn writes_events(&self) -> bool {
@@ -1187,6 +1192,10 @@ pub trait Connector: Send + Sync {
     /// True if `table` is a lookup table and not a source. Called only if the spec has both `reads` and `answers`. `joined` is
     /// true if a query joins the table `FOR SYSTEM_TIME AS OF PROCTIME()`.
     fn is_lookup(&self, _table: &Table, _joined: bool) -> bool {
+        false
+    }
+    /// True if a METADATA column with the metadata `name` may be in a PRIMARY KEY.
+    fn is_key_metadata(&self, _name: &str) -> bool {
         false
     }
     /// Looks at the external system, to infer the columns of a table that declares none. Reads about `records` of each split.

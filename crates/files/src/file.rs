@@ -181,6 +181,10 @@ impl Connector for FileConnector {
         }
     }
 
+    fn is_key_metadata(&self, name: &str) -> bool {
+        name == "path"
+    }
+
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
         source(table, columns)
     }

@@ -127,6 +127,10 @@ impl Connector for Kafka {
         Ok(Arc::new(KafkaSink::new(table)?))
     }
 
+    fn is_key_metadata(&self, name: &str) -> bool {
+        name == "offset" || metadata::identifies_rows(name)
+    }
+
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
         sample::of_table(options, records, None, context)
     }
@@ -145,6 +149,10 @@ impl Connector for KafkaConnector {
 
     fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
         Ok(Arc::new(KafkaSink::with_credentials(table, Some(self.aws_credentials))?))
+    }
+
+    fn is_key_metadata(&self, name: &str) -> bool {
+        Kafka.is_key_metadata(name)
     }
 
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {

@@ -35,7 +35,7 @@ pub const METADATA: &[MetadataSpec] = &[
         name: "key",
         data_type: || DataType::Binary,
         writable: true,
-        about: "its raw key, or NULL if it has none; written by tables without `key.fields` and `PRIMARY KEY`",
+        about: "its raw key, or NULL if it has none; written by tables that have no other key columns",
     },
     MetadataSpec {
         name: "headers",
@@ -57,6 +57,11 @@ pub(crate) const IN_VALUE: &str = "value.";
 
 /// The metadata that is the same in all changes of a row, so that a retraction has the value of the row that it retracts.
 pub(crate) const CONSTANT: [&str; 4] = ["topic", "value.source.database", "value.source.schema", "value.source.table"];
+
+/// True if all records of a row, its tombstone included, agree in the metadata `name`, so that it can be in the key of a changing table.
+pub(crate) fn identifies_rows(name: &str) -> bool {
+    CONSTANT.contains(&name) || matches!(name, "partition" | "key")
+}
 
 const fn of_change(name: &'static str, data_type: fn() -> DataType, about: &'static str) -> MetadataSpec {
     MetadataSpec { name, data_type, writable: false, about }

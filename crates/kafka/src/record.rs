@@ -5,6 +5,7 @@
 //! all columns, or all but those  ─▶ value ─ format ───┼─ record
 //! METADATA columns               ─▶ timestamp, headers, offset …
 //! ```
+//! METADATA columns of the PRIMARY KEY are not in the record's key.
 //! A column that is in both key and value is read from the value. A tombstone, which is a record without a value, becomes a
 //! row whose columns are NULL, except those of the key. Keys are decoded only where a query needs them.
 //! When rows are written, a value is NULL only for a deleted row, or where format `raw` writes a column that is NULL.
@@ -125,12 +126,13 @@ impl Layout {
         let is_metadata = |column: &usize| table.metadata.contains_key(column);
         let prefix = if options.has_format("value.") { "value." } else { "" };
         let format = options.topic_format(prefix)?;
+        let primary_data: Vec<usize> = table.primary_key.iter().copied().filter(|column| !is_metadata(column)).collect();
         let key_columns: Vec<usize> = match options.text(&KEY_FIELDS) {
-            None => table.primary_key.clone(),
+            None => primary_data.clone(),
             Some(text) => text.split(';').map(|name| column(table, name.trim())).collect::<Result<_>>()?,
         };
         let named = options.has_format("key.").then(|| options.topic_format("key.")).transpose()?;
-        if let Some(unique) = table.primary_key.iter().find(|unique| !key_columns.contains(unique)) {
+        if let Some(unique) = primary_data.iter().find(|unique| !key_columns.contains(unique)) {
             let name = schema.field(*unique).name();
             return Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" of the PRIMARY KEY is missing")));
         }
@@ -187,6 +189,10 @@ impl Layout {
                 let error = options.wrong(&VALUE_INCLUDE, "a changelog format needs all columns in the value");
                 Err(error.help("leave the option out"))
             }
+            true if primary_data.is_empty() && !layout.primary.is_empty() => {
+                let error = Error::invalid("the PRIMARY KEY has only metadata, but a changelog format identifies rows by their columns");
+                Err(error.help("add the key columns of the changed table"))
+            }
             _ if layout.key.as_ref().is_some_and(|key| key.format.changes()) => {
                 let error = options.wrong(FORMAT.under("key."), "a key cannot use a changelog format");
                 Err(error.help("keys can be json, csv or raw"))
@@ -214,7 +220,19 @@ impl Layout {
             let error = options.wrong(&CHANGELOG, "an upsert table needs a PRIMARY KEY");
             return Err(error.help("declare PRIMARY KEY (…) NOT ENFORCED with the columns of the record's key"));
         }
+        if (upserts || layout.value.format.changes())
+            && let Some((name, kind)) = layout.key_metadata().find(|(_, kind)| !metadata::identifies_rows(kind))
+        {
+            let error = format!("column \"{name}\" of the PRIMARY KEY is metadata '{kind}', in which a change differs from the row that it replaces");
+            return Err(Error::invalid(error).help("leave it out of the key"));
+        }
         Ok(Layout { upserts, has_dead_letters: OnError::of(options)?.dead_letters.is_some(), ..layout })
+    }
+
+    /// The METADATA columns of the PRIMARY KEY: the name of each, and that of its metadata.
+    fn key_metadata(&self) -> impl Iterator<Item = (&str, &'static str)> {
+        let in_key = self.metadata.iter().filter(|(column, _)| self.primary.contains(column));
+        in_key.map(|(column, kind)| (self.table.field(*column).name().as_str(), *kind))
     }
 
     /// Passes the topic to the formats, by which they find their schemas.
@@ -269,6 +287,11 @@ impl Layout {
     /// The column that names the topic of each row.
     pub(crate) fn topic_column(&self) -> Option<usize> {
         self.metadata.iter().find(|(_, kind)| *kind == "topic").map(|(column, _)| *column)
+    }
+
+    /// The column that names the topic, unless it is in the PRIMARY KEY.
+    pub(crate) fn topic_outside_key(&self) -> Option<usize> {
+        self.topic_column().filter(|column| !self.primary.contains(column))
     }
 
     /// The decoder for `columns` of the table.
@@ -345,9 +368,13 @@ impl Layout {
 
     /// The check of an upsert table whose rows have the PRIMARY KEY from the value, and whose tombstones have it from the key.
     fn key_check(&self) -> Result<Option<KeyCheck>> {
-        let places = |part: &Part| self.primary.iter().map(|column| part.place(*column)).collect::<Option<Vec<_>>>();
         let Some(key) = self.key.as_ref().filter(|_| self.upserts) else { return Ok(None) };
+        let compared: Vec<usize> = self.primary.iter().copied().filter(|column| key.columns.contains(column)).collect();
+        let places = |part: &Part| compared.iter().map(|column| part.place(*column)).collect::<Option<Vec<_>>>();
         let (Some(in_key), Some(in_value)) = (places(key), places(&self.value)) else { return Ok(None) };
+        if compared.is_empty() {
+            return Ok(None);
+        }
         let keys = self.key_decoder(&key.format, &key.schema, &in_key)?;
         Ok(Some(KeyCheck::new(keys, self.value.format.decoder(&self.value.schema, &in_value)?)))
     }
@@ -364,6 +391,10 @@ impl Layout {
             Some(key) => {
                 let encoder = key.format.encoder(&key.schema).map_err(|error| error.within("the key"))?;
                 Some((key.columns.clone(), encoder))
+            }
+            None if !self.primary.is_empty() && !raw_key.is_some_and(|column| self.primary.contains(&column)) => {
+                return Err(Error::invalid("the PRIMARY KEY has no column for the key of a record")
+                    .help("add the columns that identify a row within its topic"));
             }
             None => None,
         };
@@ -391,7 +422,7 @@ fn column(table: &Table, name: &str) -> Result<usize> {
     let (options, schema) = (&table.options, &table.schema);
     match column_called(schema, name) {
         Some(index) if table.metadata.contains_key(&index) => {
-            Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, so it cannot be part of the key")))
+            Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, so it cannot be part of the record's key")).help("name it only in the PRIMARY KEY"))
         }
         Some(index) => Ok(index),
         None => {

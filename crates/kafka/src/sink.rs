@@ -233,7 +233,12 @@ impl Sink for KafkaSink {
     }
 
     fn deletes_by_key_alone(&self) -> bool {
-        self.layout.topic_column().is_none()
+        self.layout.topic_outside_key().is_none()
+    }
+
+    fn destination_column(&self) -> Option<usize> {
+        let may_move = self.changes == Changes::Keyed && self.destinations.allowed.only().is_none();
+        self.layout.topic_outside_key().filter(|_| may_move)
     }
 
     fn writes_events(&self) -> bool {

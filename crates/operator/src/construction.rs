@@ -216,10 +216,12 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(MatchRetractions::new(&output, routed_by(step), *matching, order)?)
         }
         Action::NetChanges(spec) => {
-            let has_equivalent_keys = plan
-                .sinks()
-                .any(|(sink, step)| plan.steps[sink].inputs[0].from == id && step.sink.equivalent_keys().is_some());
-            let operator = NetChanges::new(spec, &output)?.with_deletions_first(has_equivalent_keys);
+            let sink = plan.sinks().find(|(sink, _)| plan.steps[*sink].inputs[0].from == id).map(|(_, step)| &step.sink);
+            let has_equivalent_keys = sink.is_some_and(|sink| sink.equivalent_keys().is_some());
+            // a new row replaces the old one only in the same target
+            let mut spec = spec.clone();
+            spec.key.extend(sink.and_then(|sink| sink.destination_column()));
+            let operator = NetChanges::new(&spec, &output)?.with_deletions_first(has_equivalent_keys);
             one(operator.with_kept_additions(plan.keeps_additions(id)))
         }
 

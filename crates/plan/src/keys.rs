@@ -1,6 +1,6 @@
 //! Whether the changes of a step fit the PRIMARY KEY of a sink, and the consolidation that they need.
 
-use crate::{Action, ChangeMode, Emit, Input, NetChangesStep, Plan, Properties, Route, SinkStep, Step, StepId, Steps};
+use crate::{Action, ChangeMode, Emit, Input, NetChangesStep, Plan, Properties, Route, SinkStep, Step, StepId, Steps, Transform, is_volatile};
 use highwater_connector::{Changes, Sink};
 use highwater_core::error::{Error, Result};
 
@@ -24,11 +24,34 @@ pub fn net_changes_for(steps: &Steps, id: StepId, sink: &dyn Sink, primary: &[us
         Changes::Paired => Some(ChangeMode::Changes),
         // a reader that applies changes by this key needs the retraction of one row before the insertion of another
         Changes::All if !(gives_pairs() && keys.is_unique(primary)) => Some(ChangeMode::Changes),
-        // if no key can lose its row, insertions that replace each other are enough
-        Changes::Keyed if !replaced() => Some(ChangeMode::Newest),
+        // if no key can lose its row or leave its target, insertions that replace each other are enough
+        Changes::Keyed if !replaced() || may_move_keys(steps, id, sink, primary) => Some(ChangeMode::Newest),
         _ => None,
     };
     mode.map(|mode| NetChangesStep { key: primary.to_vec(), mode })
+}
+
+/// True if two rows of step `id` with the same `primary` key may differ in the [destination](Sink::destination_column) of `sink`.
+pub fn may_move_keys(steps: &Steps, id: StepId, sink: &dyn Sink, primary: &[usize]) -> bool {
+    let Some(destination) = sink.destination_column() else { return false };
+    let Action::Transform(stages) = &steps[id].action else { return true };
+    // Before each stage, `inputs` are the columns outside the key from which the destination is computed.
+    let mut inputs = vec![destination];
+    let mut key = primary.to_vec();
+    for stage in stages.iter().rev() {
+        let values = match &stage.transform {
+            Transform::Project(values) if !is_volatile(stage) => values,
+            Transform::Filter(_) => continue,
+            _ => return true,
+        };
+        key = key.iter().filter_map(|column| values[*column].as_column()).collect();
+        std::mem::take(&mut inputs).into_iter().for_each(|column| values[column].collect_columns(&mut inputs));
+        inputs.retain(|column| !key.contains(column));
+        if inputs.is_empty() {
+            return false;
+        }
+    }
+    true
 }
 
 fn same(key: &[usize], primary: &[usize]) -> bool {

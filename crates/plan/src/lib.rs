@@ -68,7 +68,7 @@ pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use join::{
     AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupRetry, LookupStep, TimeBounds, WindowBounds,
 };
-pub use keys::net_changes_for;
+pub use keys::{may_move_keys, net_changes_for};
 pub use legacy::identity::Identity;
 pub use legacy::rules::{Old, Revision, Rules};
 pub use lineage::{Lineage, Trace};

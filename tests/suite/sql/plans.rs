@@ -804,10 +804,10 @@ fn metadata_columns_are_what_the_connector_has() {
         "declare the column BYTES",
     );
     check(
-        "topic STRING METADATA PRIMARY KEY NOT ENFORCED",
+        "made TIMESTAMP(3) METADATA FROM 'timestamp' PRIMARY KEY NOT ENFORCED",
         "1:24",
-        "column 'topic' is metadata: it cannot be a key",
-        "",
+        "column 'made' is metadata 'timestamp', which cannot be in a PRIMARY KEY",
+        "leave it out of the key",
     );
     check("topic STRING METADATA GENERATED ALWAYS AS (a)", "1:37", "a computed column cannot be METADATA", "");
     let create = "CREATE TABLE t (a INT, at BIGINT METADATA FROM 'offset') WITH ('connector' = 'kafka');\n";

@@ -318,6 +318,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let by_equivalent_keys = step.sink.equivalent_keys().map(|_| Arc::clone(&step.sink));
         let router = router(&Route::Key(step.key.clone()), &site.input, &site).by_partitions_of(by_equivalent_keys);
         let due = self.past.replacements.get(&id).cloned().unwrap_or_default();
-        defer_changes(rows, router, reports, sources, step.key.clone(), due, site)
+        let key = step.key.iter().copied().chain(step.sink.destination_column()).collect();
+        defer_changes(rows, router, reports, sources, key, due, site)
     }
 }

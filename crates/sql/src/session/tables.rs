@@ -81,7 +81,8 @@ impl Session<'_> {
             false => None,
         };
         self.catalog.precisions_of.insert(normal(&table.name), std::mem::take(&mut self.catalog.precisions));
-        let primary_key = self.primary_key(&table, &physical, &metadata, &mut wrong);
+        let may_be_key = |name: &str| connector.and_then(|spec| connectors.find(spec.name)).is_some_and(|found| found.is_key_metadata(name));
+        let primary_key = self.primary_key(&table, &physical, &metadata, may_be_key, &mut wrong);
         let at = table.name.span.start;
         let located = |error: Error| match error.excerpt() {
             Some(_) => error,
@@ -189,19 +190,22 @@ impl Session<'_> {
         Records { physical: Arc::new(Schema::new(physical)), declared, metadata }
     }
 
-    /// The columns of the PRIMARY KEY, by index among the `physical` ones.
+    /// The columns of the PRIMARY KEY, by index among the `physical` ones. `may_be_key` tells which metadata it can have.
     fn primary_key(
         &self,
         table: &CreateTable,
         physical: &Schema,
         metadata: &BTreeMap<usize, MetadataColumn>,
+        may_be_key: impl Fn(&str) -> bool,
         wrong: &mut Vec<Error>,
     ) -> Vec<usize> {
         let mut primary_key = Vec::new();
         for column in &table.primary_key {
             let error = match physical.index_of(&normal(column)) {
-                Ok(index) if metadata.contains_key(&index) => {
-                    Error::invalid(format!("column '{column}' is metadata: it cannot be a key"))
+                Ok(index) if metadata.get(&index).is_some_and(|column| !may_be_key(column.spec.name)) => {
+                    let name = metadata[&index].spec.name;
+                    Error::invalid(format!("column '{column}' is metadata '{name}', which cannot be in a PRIMARY KEY"))
+                        .help("leave it out of the key; a query can still write it to the key of another table")
                 }
                 Ok(index) => {
                     primary_key.push(index);

@@ -4,11 +4,12 @@ use super::events::with_event_column;
 use super::keyed::keeps_first_rows;
 use crate::planner::stream::Stream;
 use crate::planner::{Planner, Target, connector_name};
+use crate::text::OnConflict;
 use crate::text::settings::Dialect;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId};
+use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId, may_move_keys, stateless_inputs, upstream};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -34,6 +35,9 @@ impl Planner<'_> {
                 .help("write the same clause in each: it applies to the rows of all of them"));
         }
         let key = &table.primary_key;
+        if !updating && on_conflict.iter().all(|on| *on == OnConflict::Deduplicate) {
+            self.warn_of_moving_keys(&stream, &table, sink.as_ref());
+        }
         let has_events =
             sink.writes_events() && on_conflict.is_empty() && self.carry_events(&mut stream, &columns, key)?;
         let route = if !has_events {
@@ -117,6 +121,22 @@ impl Planner<'_> {
         }
         self.refuse_shared_files(&sink)?;
         Ok(sink)
+    }
+
+    /// Warns if a key of the append-only `stream` may move to another target of `sink`: no retraction deletes it from the former one.
+    fn warn_of_moving_keys(&mut self, stream: &Stream, table: &connector::Table, sink: &dyn Sink) {
+        let Some(column) = sink.destination_column() else { return };
+        let is_source = |id: StepId| matches!(self.steps[id].action, Action::Source(_));
+        if upstream(&self.steps, stream.base, stateless_inputs).any(is_source)
+            && may_move_keys(&self.steps, stream.base, sink, &table.primary_key)
+        {
+            self.warnings.push(format!(
+                "table '{}' gets append-only rows, so a key that comes again with another '{}' stays in the former one. To delete it there, \
+                 keep the last row of each key with ROW_NUMBER(), or read the source as upserts",
+                table.name,
+                table.schema.field(column).name()
+            ));
+        }
     }
 
     /// Warns if `sink`, which gets changes, could wait for checkpoints but is told not to.

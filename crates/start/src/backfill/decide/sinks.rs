@@ -147,6 +147,8 @@ impl Decider<'_> {
         let keys = self.former_keys(id).map(Correction::Keys);
         let rows = || self.former_states(id, sink).map(Correction::Rows);
         match sink.sink.changes() {
+            // only the old row tells which target has its key
+            _ if sink.sink.destination_column().is_some() => rows(),
             _ if sink.replaces_by_key() && self.has_same_keys(id) => keys,
             // its deletions have the old row, if that is known
             Changes::Paired => rows().or(keys),
