@@ -1,14 +1,14 @@
 //! A service on the web, on loopback, that answers as a test says and notes what it was asked.
 
 use axum::Router;
-use axum::http::header::RETRY_AFTER;
+use axum::http::header::{LOCATION, RETRY_AFTER};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// What was asked, in order: the path with the query, percent-decoded, and the header `Authorization`.
-type Asked = Arc<Mutex<Vec<(String, Option<String>)>>>;
+/// What was asked, in order: the path with the query, percent-decoded, and the headers.
+type Asked = Arc<Mutex<Vec<(String, HeaderMap)>>>;
 
 /// It lives until the test program ends.
 pub struct Web {
@@ -25,7 +25,7 @@ impl Web {
         })
     }
 
-    /// Starts a server whose answers are a status, the value of `Retry-After` if any, and a body.
+    /// Starts a server whose answers are a status, the value of `Retry-After` or of a redirect's `Location`, and a body.
     pub fn start_with(answer: impl Fn(&str) -> (u16, Option<String>, String) + Send + Sync + 'static) -> Web {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
@@ -35,10 +35,10 @@ impl Web {
             let (answer, noted) = (Arc::clone(&answer), Arc::clone(&noted));
             async move {
                 let path = decoded(uri.path_and_query().unwrap().as_str());
-                let token = headers.get("authorization").map(|value| value.to_str().unwrap().to_owned());
-                noted.lock().unwrap().push((path.clone(), token));
-                let (status, after, body) = tokio::task::spawn_blocking(move || answer(&path)).await.unwrap();
-                let headers: HeaderMap = after.map(|after| (RETRY_AFTER, after.parse().unwrap())).into_iter().collect();
+                noted.lock().unwrap().push((path.clone(), headers));
+                let (status, value, body) = tokio::task::spawn_blocking(move || answer(&path)).await.unwrap();
+                let name = if (300..400).contains(&status) { LOCATION } else { RETRY_AFTER };
+                let headers: HeaderMap = value.map(|value| (name, value.parse().unwrap())).into_iter().collect();
                 (StatusCode::from_u16(status).unwrap(), headers, body)
             }
         };
@@ -60,7 +60,13 @@ impl Web {
 
     /// The headers `Authorization` of all questions that are noted.
     pub fn tokens(&self) -> Vec<Option<String>> {
-        self.asked.lock().unwrap().iter().map(|(_, token)| token.clone()).collect()
+        self.headers("authorization")
+    }
+
+    /// The header `name` of all questions that are noted.
+    pub fn headers(&self, name: &str) -> Vec<Option<String>> {
+        let value = |headers: &HeaderMap| headers.get(name).map(|value| value.to_str().unwrap().to_owned());
+        self.asked.lock().unwrap().iter().map(|(_, headers)| value(headers)).collect()
     }
 }
 

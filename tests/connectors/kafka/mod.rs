@@ -3,6 +3,7 @@
 mod acls;
 mod damage;
 mod fetching;
+mod keyed;
 mod live;
 mod own_topics;
 mod policies;

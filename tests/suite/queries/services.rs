@@ -5,11 +5,13 @@ use crate::support::kafka::ClosedPort;
 use crate::support::pipeline::{
     LIMIT, Row, SHAPES, Shape, Table, assert_same, expected, for_seeds, plan, run_with, sorted, within,
 };
+use crate::support::sources::refused;
 use crate::support::web::Web;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::error::ErrorKind;
 use highwater::runtime::{self, Workers};
+use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
 use rand::Rng;
 use std::collections::BTreeSet;
@@ -238,6 +240,95 @@ fn what_no_waiting_mends_ends_the_run_at_once() {
     let (kind, said) = outcome(&words(&["a"]), &sizes(&format!("{}/{{word}}", web.address), options)).unwrap_err();
     assert_eq!(kind, ErrorKind::Unavailable);
     assert!(said.contains("no answer in time"), "{said}");
+}
+
+/// The sizes that an inner join finds for the only key, for which the service has this answer, and the number of bad records.
+fn matches(status: u16, body: &'static str, edit: impl Fn(String) -> String) -> (Vec<String>, u64) {
+    let web = Web::start(move |_| (status, body.into()));
+    let (table, sink) = (words(&["a"]), MemorySink::new());
+    let sizes = edit(sizes(&format!("{}/{{word}}", web.address), ""));
+    let connectors = Builtin::default().with_source("t", table.source()).with_sink("out", Arc::new(sink.clone()));
+    let (snapshot, result) = run_with(&pipeline(&table, &sizes, &JOIN.replace("LEFT", "")), &connectors, Shape::Threads(1));
+    result.unwrap();
+    (sorted(&sink).iter().map(|row| row.replace("\"a\" 1 ", "")).collect(), snapshot.bad_records())
+}
+
+#[test]
+fn each_record_of_an_answer_is_a_match() {
+    for (body, sizes) in [
+        (r#"[{"size": 4}, {"size": 5}]"#, "4 5"),
+        ("\u{feff} [\n{\"size\": 4}\n]\n", "4"),
+        ("{\"size\": 4}\n{\"size\": 4}\n", "4 4"),
+        ("[ ]", ""),
+    ] {
+        let (found, bad) = matches(200, body, |table| table);
+        assert_eq!((found.join(" ").as_str(), bad), (sizes, 0), "{body}");
+    }
+}
+
+#[test]
+fn a_binary_answer_keeps_the_bytes_of_white_space() {
+    let schema = r#"'avro', 'avro.schema' = '{"type": "record", "name": "r", "fields": [{"name": "size", "type": "long"}]}'"#;
+    assert_eq!(matches(200, "\n", |table| table.replace("'json'", schema)).0, ["5"]);
+}
+
+#[test]
+fn on_error_applies_to_the_answer_for_one_key() {
+    let mixed = r#"[{"size": 4}, {"size": "large"}]"#;
+    for (status, body, policy, sizes) in [
+        (200, mixed, "skip", "4"),
+        (200, mixed, "null", "4 NULL"),
+        (200, "<html>", "null", "NULL"),
+        (200, "<html>", "null_or_skip", ""),
+        (400, "{}", "null", ""),
+        (422, "{}", "skip", ""),
+    ] {
+        let (found, bad) = matches(status, body, |table| table.replace("'json'", &format!("'json', 'on_error' = '{policy}'")));
+        assert_eq!((found.join(" ").as_str(), bad), (sizes, 1), "{status} {body} {policy}");
+    }
+
+    let web = Web::start(|_| (403, String::new()));
+    let table = |options| sizes(&format!("{}/{{word}}", web.address), options);
+    assert!(outcome(&words(&["a"]), &table(", 'on_error' = 'skip'")).unwrap_err().1.contains("denies access"));
+    for (options, reason) in [
+        (", 'on_error' = 'dead_letter(out)'", "a lookup table has no dead letters"),
+        (", 'on_error' = 'skip', 'on_error.max-share' = '0.5'", "does not limit its share"),
+    ] {
+        let text = pipeline(&words(&["a"]), &table(options), JOIN);
+        let connectors = Builtin::default().with_source("t", words(&["a"]).source());
+        refused(sql::plan(Text { name: "test", sql: &text }, &[], &connectors), reason);
+    }
+}
+
+#[test]
+fn a_primary_key_allows_one_match() {
+    let keyed = |table: String| {
+        table.replace("BIGINT", "BIGINT, PRIMARY KEY (word) NOT ENFORCED").replace("'json'", "'json', 'on_error' = 'skip'")
+    };
+    assert_eq!(matches(200, r#"[{"size": 4}]"#, keyed), (vec!["4".to_owned()], 0));
+    assert_eq!(matches(200, r#"[{"size": 4}, {"size": 5}]"#, keyed), (Vec::new(), 1));
+}
+
+#[test]
+fn headers_are_sent_only_to_the_origin_of_the_url() {
+    let other = Web::start(answer);
+    let elsewhere = format!("{}/sizes/away", other.address);
+    let web = Web::start_with(move |path| match path {
+        "/near" => (307, Some("/sizes/near".into()), String::new()),
+        "/away" => (307, Some(elsewhere.clone()), String::new()),
+        _ => (200, None, answer(path).1),
+    });
+    let url = format!("{}/{{word}}", web.address);
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "hush").unwrap();
+    for prefix in ["http.source.lookup.header", "http.sink.header"] {
+        let table = sizes(&url, &format!(", '{prefix}.X-Tenant' = '${{file:{}}}'", secret.path().display()));
+        assert_eq!(outcome(&words(&["near"]), &table).unwrap(), [row!("near".to_owned(), 1_i64, 4_i64)]);
+        assert!(outcome(&words(&["away"]), &table).unwrap_err().1.contains("307"));
+    }
+    assert_eq!(web.headers("x-tenant"), vec![Some("hush".to_owned()); 6]);
+    assert_eq!(other.take_asked().len(), 0);
+    assert_eq!(outcome(&words(&["away"]), &sizes(&url, "")).unwrap(), [row!("away".to_owned(), 1_i64, 4_i64)]);
 }
 
 #[test]
