@@ -37,16 +37,16 @@ use highwater_connector::pause::{PAUSE_MAX, Pause};
 use highwater_connector::probe::Probe;
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_connector::{
-    Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Options, Preset, Secret, Sink, SinkInput, Source,
-    Table, Takes,
+    Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Options, Preset, Secret, Sink, SinkInput,
+    Source, Table, Takes,
 };
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
-use highwater_format::declared::column_called;
 use highwater_format::Format;
 use highwater_format::bad_records::OnBad;
+use highwater_format::declared::column_called;
 use reqwest::header::{self, CONTENT_ENCODING};
 use reqwest::redirect::Policy;
 use reqwest::{Response, StatusCode, Url};

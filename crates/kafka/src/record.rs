@@ -126,7 +126,8 @@ impl Layout {
         let is_metadata = |column: &usize| table.metadata.contains_key(column);
         let prefix = if options.has_format("value.") { "value." } else { "" };
         let format = options.topic_format(prefix)?;
-        let primary_data: Vec<usize> = table.primary_key.iter().copied().filter(|column| !is_metadata(column)).collect();
+        let primary_data: Vec<usize> =
+            table.primary_key.iter().copied().filter(|column| !is_metadata(column)).collect();
         let key_columns: Vec<usize> = match options.text(&KEY_FIELDS) {
             None => primary_data.clone(),
             Some(text) => text.split(';').map(|name| column(table, name.trim())).collect::<Result<_>>()?,
@@ -183,14 +184,26 @@ impl Layout {
             value: value.format.registry().map(|_| VALUE_HEADER),
         };
         let table = Arc::clone(schema);
-        let layout = Layout { table, key, value, metadata, primary, upserts: false, has_dead_letters: false, assumes_key_format, id_headers };
+        let layout = Layout {
+            table,
+            key,
+            value,
+            metadata,
+            primary,
+            upserts: false,
+            has_dead_letters: false,
+            assumes_key_format,
+            id_headers,
+        };
         match layout.value.format.changes() {
             true if except_key => {
                 let error = options.wrong(&VALUE_INCLUDE, "a changelog format needs all columns in the value");
                 Err(error.help("leave the option out"))
             }
             true if primary_data.is_empty() && !layout.primary.is_empty() => {
-                let error = Error::invalid("the PRIMARY KEY has only metadata, but a changelog format identifies rows by their columns");
+                let error = Error::invalid(
+                    "the PRIMARY KEY has only metadata, but a changelog format identifies rows by their columns",
+                );
                 Err(error.help("add the key columns of the changed table"))
             }
             _ if layout.key.as_ref().is_some_and(|key| key.format.changes()) => {
@@ -223,7 +236,9 @@ impl Layout {
         if (upserts || layout.value.format.changes())
             && let Some((name, kind)) = layout.key_metadata().find(|(_, kind)| !metadata::identifies_rows(kind))
         {
-            let error = format!("column \"{name}\" of the PRIMARY KEY is metadata '{kind}', in which a change differs from the row that it replaces");
+            let error = format!(
+                "column \"{name}\" of the PRIMARY KEY is metadata '{kind}', in which a change differs from the row that it replaces"
+            );
             return Err(Error::invalid(error).help("leave it out of the key"));
         }
         Ok(Layout { upserts, has_dead_letters: OnError::of(options)?.dead_letters.is_some(), ..layout })
@@ -421,9 +436,9 @@ impl Layout {
 fn column(table: &Table, name: &str) -> Result<usize> {
     let (options, schema) = (&table.options, &table.schema);
     match column_called(schema, name) {
-        Some(index) if table.metadata.contains_key(&index) => {
-            Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, so it cannot be part of the record's key")).help("name it only in the PRIMARY KEY"))
-        }
+        Some(index) if table.metadata.contains_key(&index) => Err(options
+            .wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, so it cannot be part of the record's key"))
+            .help("name it only in the PRIMARY KEY")),
         Some(index) => Ok(index),
         None => {
             let error = options.wrong(&KEY_FIELDS, format!("there is no column \"{name}\""));

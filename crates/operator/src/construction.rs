@@ -216,7 +216,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             one(MatchRetractions::new(&output, routed_by(step), *matching, order)?)
         }
         Action::NetChanges(spec) => {
-            let sink = plan.sinks().find(|(sink, _)| plan.steps[*sink].inputs[0].from == id).map(|(_, step)| &step.sink);
+            let sink =
+                plan.sinks().find(|(sink, _)| plan.steps[*sink].inputs[0].from == id).map(|(_, step)| &step.sink);
             let has_equivalent_keys = sink.is_some_and(|sink| sink.equivalent_keys().is_some());
             // a new row replaces the old one only in the same target
             let mut spec = spec.clone();

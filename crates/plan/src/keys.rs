@@ -1,6 +1,9 @@
 //! Whether the changes of a step fit the PRIMARY KEY of a sink, and the consolidation that they need.
 
-use crate::{Action, ChangeMode, Emit, Input, NetChangesStep, Plan, Properties, Route, SinkStep, Step, StepId, Steps, Transform, is_volatile};
+use crate::{
+    Action, ChangeMode, Emit, Input, NetChangesStep, Plan, Properties, Route, SinkStep, Step, StepId, Steps, Transform,
+    is_volatile,
+};
 use highwater_connector::{Changes, Sink};
 use highwater_core::error::{Error, Result};
 

@@ -94,7 +94,9 @@ fn metadata_tells_the_rows_of_a_changelog_apart() {
         topics.send(topic, 0, &[("1", &first), ("2", &second), ("2", &change(last)), ("2", "")]);
     }
     for metadata in ["topic", "value.source.table"] {
-        let columns = format!("shard STRING METADATA FROM '{metadata}', id BIGINT, n BIGINT, PRIMARY KEY (shard, id) NOT ENFORCED");
+        let columns = format!(
+            "shard STRING METADATA FROM '{metadata}', id BIGINT, n BIGINT, PRIMARY KEY (shard, id) NOT ENFORCED"
+        );
         let table = topics.declare("t", &columns, "a;b", "'format' = 'debezium-json'");
         assert_eq!(query(&table, "SELECT id, n FROM t EMIT FINAL"), ["1 1", "1 3", "2 2"], "{metadata}");
     }
@@ -104,7 +106,9 @@ fn metadata_tells_the_rows_of_a_changelog_apart() {
 fn keys_that_cannot_identify_a_row_are_refused() {
     let topics = Topics::new();
     let planned = |key: &str, options: &str, statement: &str| {
-        let columns = format!("id BIGINT, topic STRING METADATA, pos BIGINT METADATA FROM 'offset' VIRTUAL, PRIMARY KEY ({key}) NOT ENFORCED");
+        let columns = format!(
+            "id BIGINT, topic STRING METADATA, pos BIGINT METADATA FROM 'offset' VIRTUAL, PRIMARY KEY ({key}) NOT ENFORCED"
+        );
         let text = topics.declare("t", &columns, "a;b", options) + statement;
         sql::plan(Text { name: "test", sql: &text }, &[], &Builtin::default())
     };
@@ -139,7 +143,11 @@ fn an_update_deletes_its_key_from_the_former_topic() {
         for (select, last, tombstones) in [(BY_SIZE, Some("b 4 111"), 4), (filtered.as_str(), None, 5)] {
             let topics = Topics::new();
             execute(&routing(&topics, path.to_str().unwrap(), key, select));
-            assert_eq!(topics.content(), Vec::from_iter(["a 1 2", "a 3 3", "b 2 11"].into_iter().chain(last)), "{key}: {select}");
+            assert_eq!(
+                topics.content(),
+                Vec::from_iter(["a 1 2", "a 3 3", "b 2 11"].into_iter().chain(last)),
+                "{key}: {select}"
+            );
             assert_eq!(topics.tombstones(), tombstones, "{key}: {select}");
         }
     }
@@ -150,7 +158,10 @@ fn only_a_topic_that_can_change_needs_a_step_or_a_warning() {
     let topics = Topics::new();
     let effects = |select: &str| {
         let plan = plan(&routing(&topics, "in.csv", "id", select), &Builtin::default());
-        (plan.steps.iter().any(|step| step.name == "changes for o"), plan.warnings.concat().contains("stays in the former"))
+        (
+            plan.steps.iter().any(|step| step.name == "changes for o"),
+            plan.warnings.concat().contains("stays in the former"),
+        )
     };
     let by_key = BY_SIZE.replace("n < 10", "id < 10");
     assert_eq!(effects(BY_SIZE), (true, false));
@@ -195,7 +206,11 @@ fn dead_letters_are_replayed_as_upserts() {
     assert_eq!(query(&(records("dead", "dead") + &strict), "SELECT id, part FROM t EMIT FINAL"), ["1 6"]);
 
     execute(&format!("{} {} INSERT INTO b SELECT * FROM dead;", records("dead", "dead"), records("b", "b")));
-    let lenient = source("b", "n DOUBLE, headers MAP<STRING, BYTES> METADATA, made TIMESTAMP_LTZ(3) METADATA FROM 'timestamp'", "");
+    let lenient = source(
+        "b",
+        "n DOUBLE, headers MAP<STRING, BYTES> METADATA, made TIMESTAMP_LTZ(3) METADATA FROM 'timestamp'",
+        "",
+    );
     assert_eq!(
         query(&lenient, "SELECT id, n, CAST(headers['trace'] AS STRING) AS trace, made FROM t EMIT FINAL"),
         ["2 2.5 of 2 1700000000000000", "3 0.0 of 3 1700000000000000"]

@@ -248,7 +248,8 @@ fn matches(status: u16, body: &'static str, edit: impl Fn(String) -> String) -> 
     let (table, sink) = (words(&["a"]), MemorySink::new());
     let sizes = edit(sizes(&format!("{}/{{word}}", web.address), ""));
     let connectors = Builtin::default().with_source("t", table.source()).with_sink("out", Arc::new(sink.clone()));
-    let (snapshot, result) = run_with(&pipeline(&table, &sizes, &JOIN.replace("LEFT", "")), &connectors, Shape::Threads(1));
+    let (snapshot, result) =
+        run_with(&pipeline(&table, &sizes, &JOIN.replace("LEFT", "")), &connectors, Shape::Threads(1));
     result.unwrap();
     (sorted(&sink).iter().map(|row| row.replace("\"a\" 1 ", "")).collect(), snapshot.bad_records())
 }
@@ -268,7 +269,8 @@ fn each_record_of_an_answer_is_a_match() {
 
 #[test]
 fn a_binary_answer_keeps_the_bytes_of_white_space() {
-    let schema = r#"'avro', 'avro.schema' = '{"type": "record", "name": "r", "fields": [{"name": "size", "type": "long"}]}'"#;
+    let schema =
+        r#"'avro', 'avro.schema' = '{"type": "record", "name": "r", "fields": [{"name": "size", "type": "long"}]}'"#;
     assert_eq!(matches(200, "\n", |table| table.replace("'json'", schema)).0, ["5"]);
 }
 
@@ -283,7 +285,8 @@ fn on_error_applies_to_the_answer_for_one_key() {
         (400, "{}", "null", ""),
         (422, "{}", "skip", ""),
     ] {
-        let (found, bad) = matches(status, body, |table| table.replace("'json'", &format!("'json', 'on_error' = '{policy}'")));
+        let (found, bad) =
+            matches(status, body, |table| table.replace("'json'", &format!("'json', 'on_error' = '{policy}'")));
         assert_eq!((found.join(" ").as_str(), bad), (sizes, 1), "{status} {body} {policy}");
     }
 
@@ -303,7 +306,9 @@ fn on_error_applies_to_the_answer_for_one_key() {
 #[test]
 fn a_primary_key_allows_one_match() {
     let keyed = |table: String| {
-        table.replace("BIGINT", "BIGINT, PRIMARY KEY (word) NOT ENFORCED").replace("'json'", "'json', 'on_error' = 'skip'")
+        table
+            .replace("BIGINT", "BIGINT, PRIMARY KEY (word) NOT ENFORCED")
+            .replace("'json'", "'json', 'on_error' = 'skip'")
     };
     assert_eq!(matches(200, r#"[{"size": 4}]"#, keyed), (vec!["4".to_owned()], 0));
     assert_eq!(matches(200, r#"[{"size": 4}, {"size": 5}]"#, keyed), (Vec::new(), 1));

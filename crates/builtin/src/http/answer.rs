@@ -1,8 +1,8 @@
 //! Decodes the answer to a lookup like a message of a topic: it may have several records, and `on_error` applies to each.
 
 use arrow::array::BinaryArray;
-use highwater_connector::bad::{MAX_SHARE, ON_ERROR, OnError, Origin, Refused};
 use highwater_connector::Options;
+use highwater_connector::bad::{MAX_SHARE, ON_ERROR, OnError, Origin, Refused};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
@@ -56,7 +56,11 @@ impl AnswerReader {
         self.decoder.prepare(&records)?;
         let decoding = Decoding { decoder: self.decoder.as_mut(), records: &records };
         let decoded = decode_with_policy(decoding, self.on_bad).map_err(|bad| {
-            let help = if self.on_bad.is_tolerant() { TOLERATE } else { "check the columns and the 'format', or set 'on_error' to 'null' or 'skip'" };
+            let help = if self.on_bad.is_tolerant() {
+                TOLERATE
+            } else {
+                "check the columns and the 'format', or set 'on_error' to 'null' or 'skip'"
+            };
             Error::data(format!("the answer cannot be read: {}", bad.reason)).help(help)
         })?;
         self.refused.extend(Refused::all(decoded.bad, |at| (Some(records.value(at).to_vec()), origin(place))));
@@ -64,7 +68,11 @@ impl AnswerReader {
         let count = decoded.rows.num_rows();
         if self.is_unique && count > 1 {
             let error = Error::data(format!("the answer has {count} rows, but the PRIMARY KEY allows only one"));
-            return self.refuse(error.help("leave the PRIMARY KEY out, so that each row is a match"), Some(body), place);
+            return self.refuse(
+                error.help("leave the PRIMARY KEY out, so that each row is a match"),
+                Some(body),
+                place,
+            );
         }
         Ok(Some(decoded.rows))
     }

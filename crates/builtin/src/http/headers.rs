@@ -15,7 +15,9 @@ pub(super) fn read(options: &Options, spec: &OptionSpec, reserved: &[&str]) -> V
     let is_free = |header: &HeaderName| !FRAMING.contains(&header.as_str()) && !reserved.contains(&header.as_str());
     let headers = options.each(spec).map(|(name, value)| match name.parse().ok().filter(is_free) {
         Some(header) => Ok((header, Secret::new(value.text.as_str()))),
-        None => Err(options.name_error(spec.of(name), Error::invalid(format!("'{name}' is no header that can be set")))),
+        None => {
+            Err(options.name_error(spec.of(name), Error::invalid(format!("'{name}' is no header that can be set"))))
+        }
     });
     headers.collect()
 }

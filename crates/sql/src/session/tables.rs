@@ -81,7 +81,9 @@ impl Session<'_> {
             false => None,
         };
         self.catalog.precisions_of.insert(normal(&table.name), std::mem::take(&mut self.catalog.precisions));
-        let may_be_key = |name: &str| connector.and_then(|spec| connectors.find(spec.name)).is_some_and(|found| found.is_key_metadata(name));
+        let may_be_key = |name: &str| {
+            connector.and_then(|spec| connectors.find(spec.name)).is_some_and(|found| found.is_key_metadata(name))
+        };
         let primary_key = self.primary_key(&table, &physical, &metadata, may_be_key, &mut wrong);
         let at = table.name.span.start;
         let located = |error: Error| match error.excerpt() {

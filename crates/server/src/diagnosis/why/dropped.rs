@@ -105,7 +105,8 @@ impl Analyzer<'_> {
 
 fn bad_answers(step: &StepFacts, count: u64) -> Cause {
     let records = if count == 1 { "record" } else { "records" };
-    Cause::new(Reason::BadRecords, format!("the answers to {} have had {count} bad {records}", step.name)).help(BAD_HELP)
+    Cause::new(Reason::BadRecords, format!("the answers to {} have had {count} bad {records}", step.name))
+        .help(BAD_HELP)
 }
 
 fn late_rows(step: &StepFacts, count: u64) -> Cause {

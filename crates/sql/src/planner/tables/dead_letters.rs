@@ -48,8 +48,7 @@ impl Planner<'_> {
         let source = self.steps[from].name.replacen("source ", "", 1);
         let forward = |from| vec![Input { from, route: Route::Forward }];
         let name = format!("dead letters of {source}");
-        let dead_letters =
-            self.step(name.clone(), Action::DeadLetters, forward(from), rows, Emit::Append);
+        let dead_letters = self.step(name.clone(), Action::DeadLetters, forward(from), rows, Emit::Append);
         let nullable = table.schema.fields().iter().map(|field| Arc::new(field.as_ref().clone().with_nullable(true)));
         let schema = Arc::new(Schema::new(nullable.collect::<Fields>()));
         let stage = Stage { transform: Transform::Project(columns), schema: Arc::clone(&schema) };
