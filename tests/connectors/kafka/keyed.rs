@@ -4,6 +4,7 @@ use super::*;
 use crate::support::kafka::create_topic_named;
 use crate::support::pipeline::{Shape, plan, run_with, sorted};
 use crate::support::sources::{Program, folder_with, refused};
+use crate::support::web::Web;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::sql::{self, Text};
@@ -173,19 +174,19 @@ fn only_a_topic_that_can_change_needs_a_step_or_a_warning() {
 #[test]
 fn recomputing_moves_keys_to_their_new_topics() {
     let topics = Topics::new();
-    let text = |select: &str| {
-        let settings = "SET 'pipeline.name' = 'p'; SET 'checkpoint_store' = 'store';";
-        settings.to_owned() + &routing(&topics, "in.csv", "id", select)
-    };
-    let folder = folder_with(&text(BY_SIZE));
+    let folder = folder_with("");
     std::fs::write(folder.path().join("in.csv"), "1,1\n2,7\n3,5\n3,20\n").unwrap();
-    assert!(Program::run(folder.path(), "--workers 2", None).wait().success());
-    assert_eq!(topics.content(), ["a 1 1", "a 2 7", "b 3 25"]);
-
-    std::fs::write(folder.path().join("pipeline.sql"), text(&BY_SIZE.replace("< 10", "< 5"))).unwrap();
-    let mut run = Program::run(folder.path(), "--workers 2 --recompute", None);
-    assert!(run.wait().success());
-    assert_eq!(topics.content(), ["a 1 1", "b 2 7", "b 3 25"]);
+    for (limit, flags, expected) in
+        [("< 10", "--workers 2", ["a 1 1", "a 2 7", "b 3 25"]), ("< 5", "--workers 2 --recompute", ["a 1 1", "b 2 7", "b 3 25"])]
+    {
+        let text = routing(&topics, "in.csv", "id", &BY_SIZE.replace("< 10", limit))
+            .replace("'tick' = '1 rows'", "'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '100 ms'")
+            .replace("'csv'", "'csv', 'scan.follow' = 'true'");
+        std::fs::write(folder.path().join("pipeline.sql"), text).unwrap();
+        let mut run = Program::run(folder.path(), flags, None);
+        run.until(|_| topics.content() == expected);
+        run.stop();
+    }
 }
 
 #[test]
@@ -226,4 +227,19 @@ fn the_dead_letter_of_an_incomplete_update_has_its_key() {
         + &topics.declare("t", "id BIGINT, note STRING, PRIMARY KEY (id) NOT ENFORCED", "a", options);
     assert_eq!(query(&tables, "SELECT note FROM t EMIT FINAL").len(), 0);
     assert_eq!(query(&topics.declare("t", "v STRING", "dead", "'format' = 'raw'"), "SELECT v FROM t"), ["k1"]);
+}
+
+#[test]
+fn a_dead_letter_has_its_schema_id_only_once() {
+    let topics = Topics::new();
+    let columns = "record STRING, headers MAP<STRING, BYTES> METADATA";
+    let raw = |name: &str| topics.declare(name, columns, name, "'format' = 'raw'");
+    let headers = "MAP['trace', X'01', '__value_schema_id', X'0000000007']";
+    execute(&format!("{} INSERT INTO a SELECT '{{', {headers};", raw("a")));
+
+    let registry = Web::start(|_| (200, r#"{"schemaType": "JSON", "schema": "{}"}"#.into()));
+    let options = format!("'format' = 'json', 'schema.registry.url' = '{}', 'on_error' = 'dead_letter(dead)'", registry.address);
+    assert_eq!(query(&(raw("dead") + &topics.declare("t", "n BIGINT", "a", &options)), "SELECT n FROM t").len(), 0);
+    let select = "SELECT CAST(octet_length(record) AS BIGINT) AS size, array_to_string(map_keys(headers), ',') AS names FROM dead";
+    assert_eq!(query(&raw("dead"), select), ["6 trace"]);
 }
