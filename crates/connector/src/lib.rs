@@ -560,6 +560,10 @@ pub trait Split {
     fn record(&self, row: usize) -> Option<Vec<u8>> {
         self.wrapped()?.record(row)
     }
+    /// One row of [`RECORD_METADATA`](bad::RECORD_METADATA) for the record of the last poll that has this `origin`, if records have any.
+    fn record_metadata(&self, origin: &Origin) -> Option<Batch> {
+        self.wrapped()?.record_metadata(origin)
+    }
     /// The bad records that the last call of [`Split::poll`] skipped. The connector finds in the
     /// table's options how to treat them, by [`OnError`](bad::OnError).
     fn take_refused(&mut self) -> Vec<Refused> {
@@ -663,6 +667,11 @@ pub trait Sink: Send + Sync {
     /// keys that the pipeline has never read, with NULL or a blank value in the other columns.
     fn deletes_by_key_alone(&self) -> bool {
         self.wrapped().is_some_and(Sink::deletes_by_key_alone)
+    }
+    /// The column outside the PRIMARY KEY by which a [keyed](Changes::Keyed) sink chooses one of several targets. If an update changes it,
+    /// the sink gets the deletion of the old row as well as the new row.
+    fn destination_column(&self) -> Option<usize> {
+        self.wrapped()?.destination_column()
     }
     /// True if the sink can write an event for each change. A copy of a table that has the [event column](highwater_format::change::event)
     /// then gets it after the sink's own columns, and its changes are not consolidated.
@@ -979,6 +988,10 @@ pub trait Asker {
     /// They end the run: [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if all retries fail,
     /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) if a response cannot be read. Both name the key.
     fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>>;
+    /// The bad records that the last call of [`Asker::ask`] tolerated, as the table's [`OnError`](bad::OnError) says.
+    fn take_refused(&mut self) -> Vec<Refused> {
+        Vec::new()
+    }
 }
 
 /// The parts of a running process that connectors use.
@@ -1179,6 +1192,10 @@ pub trait Connector: Send + Sync {
     /// True if `table` is a lookup table and not a source. Called only if the spec has both `reads` and `answers`. `joined` is
     /// true if a query joins the table `FOR SYSTEM_TIME AS OF PROCTIME()`.
     fn is_lookup(&self, _table: &Table, _joined: bool) -> bool {
+        false
+    }
+    /// True if a METADATA column with the metadata `name` may be in a PRIMARY KEY.
+    fn is_key_metadata(&self, _name: &str) -> bool {
         false
     }
     /// Looks at the external system, to infer the columns of a table that declares none. Reads about `records` of each split.

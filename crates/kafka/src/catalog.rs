@@ -96,7 +96,7 @@ impl TopicCatalog {
         &self,
         client: &MetadataClient,
         is_wanted: TableFilter,
-        state: &State,
+        state: &mut State,
     ) -> Result<BTreeMap<String, Vec<i32>>> {
         let is_chosen = |topic: &str| {
             let (schema, name) = self.table_of(topic);

@@ -5,12 +5,14 @@
 //! all columns, or all but those  ─▶ value ─ format ───┼─ record
 //! METADATA columns               ─▶ timestamp, headers, offset …
 //! ```
+//! METADATA columns of the PRIMARY KEY are not in the record's key.
 //! A column that is in both key and value is read from the value. A tombstone, which is a record without a value, becomes a
 //! row whose columns are NULL, except those of the key. Keys are decoded only where a query needs them.
 //! When rows are written, a value is NULL only for a deleted row, or where format `raw` writes a column that is NULL.
 
 mod changes;
 mod keys;
+mod replay;
 mod schema_ids;
 
 use crate::consume::Record;
@@ -24,6 +26,7 @@ use arrow::compute::{take, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimestampMicrosecondType};
 use arrow::error::ArrowError;
 use changes::ChangeMetadata;
+use highwater_connector::bad::OnError;
 use highwater_connector::chunks::deletions;
 use highwater_connector::formats::FORMAT;
 use highwater_connector::metadata::convert;
@@ -40,6 +43,7 @@ use highwater_format::declared::{column_called, same_name};
 use highwater_format::schemas::Registry;
 use highwater_format::{BadRecord, Decode, Encode, Format, MessageSplitter, encode_unless_deleted};
 use keys::{JsonKeys, KeyCheck};
+use replay::ReplayMetadata;
 use schema_ids::{KEY_HEADER, VALUE_HEADER, remove_headers, with_prefix};
 use std::ops::Range;
 use std::sync::Arc;
@@ -85,6 +89,8 @@ pub(crate) struct Layout {
     primary: Vec<usize>,
     /// True if records are read as upserts.
     upserts: bool,
+    /// True if bad records become dead letters.
+    has_dead_letters: bool,
     /// True if the table names no format for a key whose columns are in the value, too.
     assumes_key_format: bool,
     id_headers: IdHeaders,
@@ -120,12 +126,14 @@ impl Layout {
         let is_metadata = |column: &usize| table.metadata.contains_key(column);
         let prefix = if options.has_format("value.") { "value." } else { "" };
         let format = options.topic_format(prefix)?;
+        let primary_data: Vec<usize> =
+            table.primary_key.iter().copied().filter(|column| !is_metadata(column)).collect();
         let key_columns: Vec<usize> = match options.text(&KEY_FIELDS) {
-            None => table.primary_key.clone(),
+            None => primary_data.clone(),
             Some(text) => text.split(';').map(|name| column(table, name.trim())).collect::<Result<_>>()?,
         };
         let named = options.has_format("key.").then(|| options.topic_format("key.")).transpose()?;
-        if let Some(unique) = table.primary_key.iter().find(|unique| !key_columns.contains(unique)) {
+        if let Some(unique) = primary_data.iter().find(|unique| !key_columns.contains(unique)) {
             let name = schema.field(*unique).name();
             return Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" of the PRIMARY KEY is missing")));
         }
@@ -176,11 +184,27 @@ impl Layout {
             value: value.format.registry().map(|_| VALUE_HEADER),
         };
         let table = Arc::clone(schema);
-        let layout = Layout { table, key, value, metadata, primary, upserts: false, assumes_key_format, id_headers };
+        let layout = Layout {
+            table,
+            key,
+            value,
+            metadata,
+            primary,
+            upserts: false,
+            has_dead_letters: false,
+            assumes_key_format,
+            id_headers,
+        };
         match layout.value.format.changes() {
             true if except_key => {
                 let error = options.wrong(&VALUE_INCLUDE, "a changelog format needs all columns in the value");
                 Err(error.help("leave the option out"))
+            }
+            true if primary_data.is_empty() && !layout.primary.is_empty() => {
+                let error = Error::invalid(
+                    "the PRIMARY KEY has only metadata, but a changelog format identifies rows by their columns",
+                );
+                Err(error.help("add the key columns of the changed table"))
             }
             _ if layout.key.as_ref().is_some_and(|key| key.format.changes()) => {
                 let error = options.wrong(FORMAT.under("key."), "a key cannot use a changelog format");
@@ -209,7 +233,21 @@ impl Layout {
             let error = options.wrong(&CHANGELOG, "an upsert table needs a PRIMARY KEY");
             return Err(error.help("declare PRIMARY KEY (…) NOT ENFORCED with the columns of the record's key"));
         }
-        Ok(Layout { upserts, ..layout })
+        if (upserts || layout.value.format.changes())
+            && let Some((name, kind)) = layout.key_metadata().find(|(_, kind)| !metadata::identifies_rows(kind))
+        {
+            let error = format!(
+                "column \"{name}\" of the PRIMARY KEY is metadata '{kind}', in which a change differs from the row that it replaces"
+            );
+            return Err(Error::invalid(error).help("leave it out of the key"));
+        }
+        Ok(Layout { upserts, has_dead_letters: OnError::of(options)?.dead_letters.is_some(), ..layout })
+    }
+
+    /// The METADATA columns of the PRIMARY KEY: the name of each, and that of its metadata.
+    fn key_metadata(&self) -> impl Iterator<Item = (&str, &'static str)> {
+        let in_key = self.metadata.iter().filter(|(column, _)| self.primary.contains(column));
+        in_key.map(|(column, kind)| (self.table.field(*column).name().as_str(), *kind))
     }
 
     /// Passes the topic to the formats, by which they find their schemas.
@@ -264,6 +302,11 @@ impl Layout {
     /// The column that names the topic of each row.
     pub(crate) fn topic_column(&self) -> Option<usize> {
         self.metadata.iter().find(|(_, kind)| *kind == "topic").map(|(column, _)| *column)
+    }
+
+    /// The column that names the topic, unless it is in the PRIMARY KEY.
+    pub(crate) fn topic_outside_key(&self) -> Option<usize> {
+        self.topic_column().filter(|column| !self.primary.contains(column))
     }
 
     /// The decoder for `columns` of the table.
@@ -321,6 +364,7 @@ impl Layout {
             split_message: self.value.format.message_splitter(),
             id_headers: self.id_headers,
             of_changes,
+            has_dead_letters: self.has_dead_letters,
             gives,
             primary,
         })
@@ -339,9 +383,13 @@ impl Layout {
 
     /// The check of an upsert table whose rows have the PRIMARY KEY from the value, and whose tombstones have it from the key.
     fn key_check(&self) -> Result<Option<KeyCheck>> {
-        let places = |part: &Part| self.primary.iter().map(|column| part.place(*column)).collect::<Option<Vec<_>>>();
         let Some(key) = self.key.as_ref().filter(|_| self.upserts) else { return Ok(None) };
+        let compared: Vec<usize> = self.primary.iter().copied().filter(|column| key.columns.contains(column)).collect();
+        let places = |part: &Part| compared.iter().map(|column| part.place(*column)).collect::<Option<Vec<_>>>();
         let (Some(in_key), Some(in_value)) = (places(key), places(&self.value)) else { return Ok(None) };
+        if compared.is_empty() {
+            return Ok(None);
+        }
         let keys = self.key_decoder(&key.format, &key.schema, &in_key)?;
         Ok(Some(KeyCheck::new(keys, self.value.format.decoder(&self.value.schema, &in_value)?)))
     }
@@ -358,6 +406,10 @@ impl Layout {
             Some(key) => {
                 let encoder = key.format.encoder(&key.schema).map_err(|error| error.within("the key"))?;
                 Some((key.columns.clone(), encoder))
+            }
+            None if !self.primary.is_empty() && !raw_key.is_some_and(|column| self.primary.contains(&column)) => {
+                return Err(Error::invalid("the PRIMARY KEY has no column for the key of a record")
+                    .help("add the columns that identify a row within its topic"));
             }
             None => None,
         };
@@ -384,9 +436,9 @@ impl Layout {
 fn column(table: &Table, name: &str) -> Result<usize> {
     let (options, schema) = (&table.options, &table.schema);
     match column_called(schema, name) {
-        Some(index) if table.metadata.contains_key(&index) => {
-            Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, so it cannot be part of the key")))
-        }
+        Some(index) if table.metadata.contains_key(&index) => Err(options
+            .wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, so it cannot be part of the record's key"))
+            .help("name it only in the PRIMARY KEY")),
         Some(index) => Ok(index),
         None => {
             let error = options.wrong(&KEY_FIELDS, format!("there is no column \"{name}\""));
@@ -440,6 +492,7 @@ pub(crate) struct RowReader {
     split_message: MessageSplitter,
     id_headers: IdHeaders,
     of_changes: ChangeMetadata,
+    has_dead_letters: bool,
     gives: Gives,
     /// Indexes of the PRIMARY KEY's columns in `schema`.
     primary: Vec<usize>,
@@ -453,6 +506,7 @@ pub(crate) struct RecordBuffer {
     split_message: MessageSplitter,
     id_headers: IdHeaders,
     metadata: Vec<metadata::Column>,
+    replay: Option<ReplayMetadata>,
     samples: Vec<(usize, Vec<u8>)>,
     samples_max: usize,
 }
@@ -462,6 +516,8 @@ pub(crate) struct Parts {
     values: BinaryArray,
     keys: Option<BinaryArray>,
     metadata: Vec<ArrayRef>,
+    /// The metadata for dead letters, if the table has them.
+    replay: Option<Batch>,
     /// Index and key of the first records that have both key and value, for the [`KeyCheck`].
     samples: Vec<(usize, Vec<u8>)>,
 }
@@ -487,14 +543,16 @@ impl RecordBuffer {
             keys.append_option((self.decodes_all_keys || value.is_none()).then(key).flatten());
         }
         self.metadata.iter_mut().for_each(|column| column.push(record));
+        self.replay.iter_mut().for_each(|replay| replay.push(record));
     }
 
     /// The collected records.
-    pub(crate) fn finish(self) -> Parts {
-        let RecordBuffer { mut values, keys, metadata, samples, .. } = self;
+    pub(crate) fn finish(self) -> Result<Parts> {
+        let RecordBuffer { mut values, keys, metadata, replay, samples, .. } = self;
         let values = values.finish();
         let metadata = metadata.into_iter().map(|column| column.finish(values.len())).collect();
-        Parts { keys: keys.map(|mut keys| keys.finish()), metadata, values, samples }
+        let replay = replay.map(|replay| replay.finish(values.len())).transpose()?;
+        Ok(Parts { keys: keys.map(|mut keys| keys.finish()), metadata, replay, values, samples })
     }
 }
 
@@ -506,6 +564,11 @@ impl Parts {
     /// The value of record `at`; none for a tombstone.
     pub(crate) fn value(&self, at: usize) -> Option<Vec<u8>> {
         (at < self.values.len() && self.values.is_valid(at)).then(|| self.values.value(at).to_vec())
+    }
+
+    /// The metadata for the dead letter of record `at`, as one row.
+    pub(crate) fn replay_metadata(&self, at: usize) -> Option<Batch> {
+        Some(self.replay.as_ref()?.slice(at, 1))
     }
 }
 
@@ -550,6 +613,7 @@ impl RowReader {
             split_message: self.split_message,
             id_headers: self.id_headers,
             metadata: self.kinds.iter().map(|kind| metadata::Column::new(kind, topic, partition)).collect(),
+            replay: self.has_dead_letters.then(|| ReplayMetadata::new(topic, partition, self.id_headers.value)),
             samples: Vec::new(),
             samples_max: if self.key_check.is_some() { keys::SAMPLES } else { 0 },
         }
@@ -591,7 +655,7 @@ impl RowReader {
                 let decoded = self.value.decode(&nothing)?;
                 return self.of_changes.add_to(
                     decoded,
-                    &Parts { values: nothing, keys: None, metadata, samples: Vec::new() },
+                    &Parts { values: nothing, keys: None, metadata, replay: None, samples: Vec::new() },
                     0..1,
                 );
             }

@@ -68,7 +68,7 @@ pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use join::{
     AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupRetry, LookupStep, TimeBounds, WindowBounds,
 };
-pub use keys::net_changes_for;
+pub use keys::{may_move_keys, net_changes_for};
 pub use legacy::identity::Identity;
 pub use legacy::rules::{Old, Revision, Rules};
 pub use lineage::{Lineage, Trace};
@@ -484,7 +484,7 @@ pub enum Action {
     /// The rows of all inputs.
     Union,
     /// Dead letters: the records that its input, a source, leaves out, and the rows that fail behind it, as rows of
-    /// [`DEAD_LETTER`](highwater_connector::bad::DEAD_LETTER).
+    /// [`DEAD_LETTER`](highwater_connector::bad::DEAD_LETTER), followed by any of [`RECORD_METADATA`](highwater_connector::bad::RECORD_METADATA).
     DeadLetters,
     /// Writes a table.
     Sink(SinkStep),

@@ -165,6 +165,7 @@ impl PostgresCatalog {
             |row: &Row| (row.get::<_, String>(1), Partition { storage: row.get(2), began_empty: row.get(3) });
         let schema = TableSchema {
             id: Some(listed.oid.into()),
+            options: Default::default(),
             columns: table.columns.iter().filter_map(column).collect(),
             generated_columns: rows.iter().filter(|row| row.get(6)).map(|row| row.get(0)).collect(),
             last_column_id: rows.iter().map(id_of).max(),

@@ -10,6 +10,7 @@ use crate::record::{Parts, Reading, RowReader};
 use highwater_connector::bad::{Origin, RecordMap, Refused};
 use highwater_connector::schema_change::Outgrown;
 use highwater_connector::{Context, Polled, Split};
+use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Watermark};
 use highwater_format::bad_records::{DecodedRows, OnBad, Readable, decode_with_policy};
@@ -272,7 +273,7 @@ impl Split for KafkaSplit {
         if let Some(gathered) = gathered {
             // without room to spare, every other batch would outgrow its buffer and be copied
             self.batch_bytes = bytes + bytes / 16;
-            let parts = gathered.finish();
+            let parts = gathered.finish()?;
             self.reader.prepare(&parts).map_err(|error| error.within(self.origin_of(0).place))?;
             let decoded = self.decode(&parts)?;
             let (rows, record_map) = RecordMap::of(decoded);
@@ -313,6 +314,10 @@ impl Split for KafkaSplit {
 
     fn record(&self, row: usize) -> Option<Vec<u8>> {
         self.parts.as_ref()?.value(self.record_map.record_of(row))
+    }
+
+    fn record_metadata(&self, origin: &Origin) -> Option<Batch> {
+        self.parts.as_ref()?.replay_metadata(self.offsets.binary_search(&origin.offset?).ok()?)
     }
 
     fn take_refused(&mut self) -> Vec<Refused> {

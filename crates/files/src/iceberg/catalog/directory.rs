@@ -4,7 +4,7 @@
 //! names a recent version, and the latest is the last one that follows it without a gap.
 
 use super::{Catalog, Loaded, TableName};
-use crate::iceberg::metadata::{Change, MAIN, Metadata, NewTable, Properties, SnapshotChange, damaged};
+use crate::iceberg::metadata::{Change, Metadata, NewTable, Properties, damaged};
 use crate::iceberg::options::WAREHOUSE;
 use crate::iceberg::retention::DeclaredRetention;
 use crate::lake::removal::delete_table;
@@ -18,7 +18,7 @@ use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use serde_json::{Value, json};
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::io::{BufReader, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tracing::warn;

@@ -28,7 +28,7 @@ impl Session<'_> {
             return false;
         }
         let chosen = self.chosen_columns(name, input);
-        if chosen.is_none() && !self.samples.borrow().chosen.get(name).is_some_and(|own| own.input == BESIDE_METADATA) {
+        if chosen.is_none() && self.samples.borrow().chosen.get(name).is_none_or(|own| own.input != BESIDE_METADATA) {
             self.samples.borrow_mut().released.insert(name.to_owned(), none(input));
         }
         if !is_stored && chosen.is_some_and(|columns| columns.is_empty()) {
