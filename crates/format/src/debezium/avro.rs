@@ -4,7 +4,7 @@
 //! A value that only its `connect.name` makes a time or a number is decoded as it is stored, and then read as it would be in JSON. So both
 //! formats give the same rows.
 
-use crate::avro::messages;
+use crate::avro::messages::{self, AvroDecoder};
 use crate::conversion::find;
 use crate::debezium::connect::Node;
 use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, struct_array, used_sides};
