@@ -21,7 +21,7 @@ import httpx
 import pyarrow as pa
 import pytest
 from highwater_sql import RefusedBatchError, RefusedRowsError, TemporaryError
-from highwater_sql.connectors import clickhouse, mqtt, opensearch
+from highwater_sql.connectors import clickhouse, http_poll, mqtt, opensearch
 from test_clickhouse_types import FITTING, NOON, array_of
 from test_connectors import CHECKPOINTS, FILES, RUN
 from websockets.exceptions import ConnectionClosed
@@ -173,6 +173,32 @@ def test_polling_skips_unchanged_responses_also_after_a_kill(project):
     assert numbers_written(project) == [0, 1]
 
 
+class Pages(BaseHTTPRequestHandler):
+    """Answers each request with the next of its server's `pages`."""
+
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(self.server.pages.pop(0)).encode())
+
+
+def test_a_page_without_records_is_empty_unless_the_path_is_misspelt(caplog):
+    def first_records(position, *pages):
+        caplog.clear()
+        server.pages = [*pages, {"data": {"items": [{"n": 7}]}}]
+        return next(http_poll.responses(position, f"http://{address}/", 0, "data.items", "n"))[0]
+
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Pages)
+    with serving(server) as address:
+        empty = [{}, {"data": None}, {"data": {"total": 0}}]
+        assert first_records({"cursor": "6"}, *empty) == [{"n": 7}] and "no field" not in caplog.text
+        assert first_records(None, *empty) == [{"n": 7}] and caplog.text.count("no field 'data.items'") == 1
+        elsewhere = {"data": {"rows": [{"n": 1}]}}
+        assert first_records(None, {"data": {"items": []}}, elsewhere) == [{"n": 7}] and "no field" in caplog.text
+        with pytest.raises(ValueError, match="no field 'data.items', but a list elsewhere"):
+            first_records(None, elsewhere)
+
+
 def test_a_websocket_subscribes_on_each_connection(project):
     numbers = itertools.count()
 
@@ -218,6 +244,38 @@ def test_mqtt_loses_no_message(project):
     assert all(row["topic"] == f"n/{row['n']}" for row in project.written())
     # Without acknowledgements, the first message would have come on each connection.
     assert numbers_written(project).count(0) <= 2
+
+
+def test_a_lost_mqtt_session_is_reported(project):
+    def warnings():
+        return (project.folder / "log").read_text().count("has no session for the client 'a'")
+
+    def deliver(n):
+        """The message is retained, so it also reaches a later subscription."""
+        publisher = mqtt.Publisher(url, "n", retain=True)
+        publisher.write(SimpleNamespace(rows=[{}], messages=[json.dumps({"n": n}).encode()]))
+        publisher.close()
+        project.wait_for(lambda: n in numbers_written(project))
+
+    def lose_sessions():
+        kill(broker.process)
+        broker.start()
+
+    with Server(project, HERE / "mosquitto.sh") as broker:
+        url = f"mqtt://127.0.0.1:{broker.port}"
+        copy_to_files(project, "n INT", options("source", "mqtt", url=url, topic="n", client_id="a"))
+        for n in (1, 2):
+            job = project.start(*RUN, "--no-restart")
+            deliver(n)
+            kill(job)
+        assert warnings() == 0
+        lose_sessions()
+        project.start(*RUN, "--no-restart")
+        deliver(3)
+        assert warnings() == 1
+        lose_sessions()
+        deliver(4)
+        assert warnings() == 2
 
 
 def test_a_query_of_mqtt_has_a_session_of_its_own(project):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import logging
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -11,6 +12,8 @@ import httpx
 
 from .._variants import DECODER
 from ._reconnect import CONNECTED, Connection, check_status, reconnecting
+
+MISSING = object()
 
 
 def responses(
@@ -28,6 +31,7 @@ def responses(
     query parameter `cursor_parameter`.
     """
     last = position or {}
+    path = RecordsPath(records, was_found=bool(last))
 
     def connection() -> Connection:
         nonlocal last
@@ -41,7 +45,7 @@ def responses(
                 yield CONNECTED
                 found: Any = response.content
                 if found and (records or cursor):
-                    found = field_at(DECODER.decode(response.text), records)
+                    found = path.records_in(DECODER.decode(response.text))
                 if found and (reached := position_after(found, cursor)) != last:
                     last = reached
                     yield found, last
@@ -53,15 +57,44 @@ def responses(
     return reconnecting(connection, httpx.NetworkError, httpx.TimeoutException, httpx.RemoteProtocolError)
 
 
+class RecordsPath:
+    """Tells a page without records from a misspelt path. JSON that is made from Protocol Buffers leaves an empty list out."""
+
+    def __init__(self, path: str, was_found: bool) -> None:
+        self.path = path
+        self.was_found = was_found
+        self.has_warned = False
+
+    def records_in(self, page: Any) -> Any:
+        found = field_at(page, self.path)
+        if found is not MISSING:
+            self.was_found = True
+            return found
+        problem = f"the response has no field '{self.path}'"
+        may_have_records = has_list(page)
+        if may_have_records and not self.was_found:
+            raise ValueError(f"{problem}, but a list elsewhere; correct 'arg.records'")
+        if (may_have_records or not self.was_found) and not self.has_warned:
+            self.has_warned = True
+            logging.getLogger("highwater_sql.connectors").warning("%s, so it counts as empty; if it is not, correct 'arg.records'", problem)
+        return None
+
+
+def has_list(value: Any) -> bool:
+    """True if `value` has a list with elements at any depth."""
+    return any(map(has_list, value.values())) if isinstance(value, dict) else isinstance(value, list) and bool(value)
+
+
 def position_after(found: Any, cursor: str) -> dict[str, str]:
-    if cursor:
-        return {"cursor": str(field_at(found[-1] if isinstance(found, list) else found, cursor))}
-    return {"digest": hashlib.sha256(repr(found).encode()).hexdigest()}
+    if not cursor:
+        return {"digest": hashlib.sha256(repr(found).encode()).hexdigest()}
+    value = field_at(found[-1] if isinstance(found, list) else found, cursor)
+    if value is MISSING:
+        raise ValueError(f"the last record has no field '{cursor}'; correct 'arg.cursor'")
+    return {"cursor": str(value)}
 
 
 def field_at(value: Any, path: str) -> Any:
     for name in filter(None, path.split(".")):
-        if not isinstance(value, dict) or name not in value:
-            raise ValueError(f"the response has no field '{path}'")
-        value = value[name]
+        value = value.get(name, MISSING) if isinstance(value, dict) else MISSING
     return value

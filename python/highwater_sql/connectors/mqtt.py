@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterator
 from queue import Empty, Queue
@@ -40,16 +41,18 @@ class Broker:
         self.username = username
         self.password = password
         self.ca_file = ca_file
-        # The properties of its last CONNACK.
+        # The properties of its last CONNACK, and its flag Session Present.
         self.limits: Any = None
+        self.has_session = False
 
     def connect(self, client_id: str = "", **options: Any) -> tuple[Client, Queue[Any]]:
         """Returns a client, and a queue with its messages, the reason codes of its requests, and None at its end."""
         client = Client(CallbackAPIVersion.VERSION2, client_id, protocol=MQTTv5, reconnect_on_failure=False, manual_ack=True)
         events: Queue[Any] = Queue(2 * UNACKNOWLEDGED_MAX)
 
-        def on_connect(_client: Client, _data: Any, _flags: Any, reason: Any, properties: Any) -> None:
+        def on_connect(_client: Client, _data: Any, flags: Any, reason: Any, properties: Any) -> None:
             self.limits = properties
+            self.has_session = flags.session_present
             events.put([reason])
 
         client.on_connect = on_connect
@@ -109,13 +112,16 @@ class Subscriber:
         self.properties = Properties(PacketTypes.CONNECT)
         self.properties.SessionExpiryInterval = session_expiry if client_id else 0
         self.properties.ReceiveMaximum = UNACKNOWLEDGED_MAX
+        self.expects_session = False
 
-    def read(self) -> Iterator[tuple[Any, Any]]:
+    def read(self, is_resumed: bool = False) -> Iterator[tuple[Any, Any]]:
+        self.expects_session = is_resumed
         return reconnecting(self.connection)
 
     def connection(self) -> Connection:
         client, events = self.broker.connect(self.client_id, clean_start=False, properties=self.properties)
         try:
+            self.check_session()
             # Nothing is sent again after a session has ended, and a query would stall at the limit of unacknowledged messages.
             options = SubscribeOptions(qos=1 if self.client_id else 0, retainHandling=SubscribeOptions.RETAIN_SEND_IF_NEW_SUB)
             client.subscribe([(topic, options) for topic in self.topics])
@@ -125,6 +131,16 @@ class Subscriber:
                 yield CONNECTED if isinstance(event, list) else (self.rows_of(event), (client, event.mid, event.qos))
         finally:
             client.disconnect()
+
+    def check_session(self) -> None:
+        """A broker that has lost a session starts a new one without an error (MQTT 5, section 3.2.2.1.1)."""
+        if self.client_id and self.expects_session and not self.broker.has_session:
+            logging.getLogger("highwater_sql.connectors").warning(
+                "the MQTT broker has no session for the client '%s', so the messages since the last connection are lost; "
+                "let the broker store its sessions, and keep 'arg.session-expiry' above the longest stop",
+                self.client_id,
+            )
+        self.expects_session = True
 
     def rows_of(self, message: Any) -> Any:
         if not message.payload or self.topic_field is None:

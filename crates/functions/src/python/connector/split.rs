@@ -103,8 +103,12 @@ type Fetched = Result<Option<Chunk>>;
 /// Starts the generator, and delivers its chunks until `deliver` returns false. The first chunk is empty.
 fn fetch(process: &TableProcess, start: &SplitStart, splitter: MessageSplitter, deliver: impl Fn(Fetched) -> bool) {
     let call = |method, arguments: Value| process.call_within(&Message::new(method), &arguments, Duration::MAX);
-    let arguments =
-        json!({ "split": start.id(), "position": start.cursor(), "keeps_receipts": access::may_acknowledge() });
+    let arguments = json!({
+        "split": start.id(),
+        "position": start.cursor(),
+        "is_resumed": start.position.is_some(),
+        "keeps_receipts": access::may_acknowledge(),
+    });
     let mut next = call("open", arguments).map(|_| Some(Chunk::default()));
     loop {
         let is_last = !matches!(next, Ok(Some(_)));

@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from .chunks import Converter, Records, form_of
 from .link import INVALID, UNAVAILABLE, Failure
-from .table import TableCode
+from .table import READY_PACKAGE, TableCode
 
 # The names of splits in checkpoints: that of a source without the method `splits`, and the prefix of all others.
 ONLY_SPLIT = "generator"
@@ -90,7 +90,7 @@ class Source(TableCode):
             message = f"{self.name} has given the {subject} {reprlib.repr(value)}, which cannot be stored as JSON"
             raise Failure(INVALID, message, "use a number, a string, or a list or dict of these") from None
 
-    def open(self, split: str, position: str | None, keeps_receipts: bool) -> None:
+    def open(self, split: str, position: str | None, is_resumed: bool, keeps_receipts: bool) -> None:
         if (split == ONLY_SPLIT) == self.has_method("splits"):
             message = f"{self.name} has gained or lost the method `splits` since the checkpoint, so its positions no longer apply"
             raise Failure(INVALID, message, "rename the table to read it from the start")
@@ -99,6 +99,9 @@ class Source(TableCode):
             default = inspect.signature(self.main_of(self.entry)).parameters["position"].default
             first = None if default is inspect.Parameter.empty else default
             arguments["position"] = first if position is None else json.loads(position)
+        # A ready source without a position needs this to notice that its server has forgotten it.
+        if self.declared["code"]["file"].startswith(READY_PACKAGE) and "is_resumed" in self.parameters:
+            arguments["is_resumed"] = is_resumed
         self.readers[split] = Reader(self, arguments, keeps_receipts)
         self.readers[split].created.result()
 
