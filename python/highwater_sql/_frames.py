@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import chain
+from numbers import Real
 from typing import Any
 
 import pyarrow as pa
@@ -68,20 +69,31 @@ def column_of(name: str, values: Any, wanted: pa.DataType | None) -> pa.Array:
     if hasattr(getattr(values, "dtype", None), "pyarrow_dtype"):
         values = pa.array(values)
     elif isinstance(values, (list, tuple)):
-        values = [None if type(value).__name__ in ("NAType", "NaTType") else value for value in values]
+        values = with_nulls(values, wanted)
     try:
         is_arrow = isinstance(values, (pa.Array, pa.ChunkedArray))
         if wanted is not None and has_variant(wanted) and not is_arrow:
             # pandas has NaN for a missing object
-            values = [
-                None if isinstance(value, float) and math.isnan(value) else replace_variants(value, wanted, to_json) for value in values
-            ]
+            values = [None if is_nan(value) else replace_variants(value, wanted, to_json) for value in values]
         column = values if is_arrow else pa.array(values, with_maps(values, wanted) if has_map(wanted) else None)
     except (pa.ArrowException, OverflowError, TypeError, ValueError) as error:
         raise DataError(f'column "{name}": {error}') from None
     if pa.types.is_date(column.type) and not is_arrow and any(isinstance(value, datetime) for value in values):
         raise DataError(f'column "{name}" has both dates and datetimes')
     return column
+
+
+def is_nan(value: Any) -> bool:
+    return isinstance(value, float) and math.isnan(value)
+
+
+def with_nulls(values: Sequence[Any], wanted: pa.DataType | None) -> list[Any]:
+    """`values` with None for the missing values of pandas. Those include NaN, unless the column has floats."""
+    values = [None if type(value).__name__ in ("NAType", "NaTType") else value for value in values]
+    if not any(map(is_nan, values)):
+        return values
+    are_floats = all(value is None or isinstance(value, Real) for value in values) if wanted is None else pa.types.is_floating(wanted)
+    return values if are_floats else [None if is_nan(value) else value for value in values]
 
 
 def has_map(of: pa.DataType | None) -> bool:

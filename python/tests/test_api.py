@@ -49,6 +49,14 @@ def test_pandas_keeps_its_named_index_its_categories_and_exact_integers():
     assert result.to_pandas()["n"][0] == 2**60 + 1
 
 
+def test_nan_in_the_records_of_pandas_is_null_except_in_a_float():
+    records = pd.DataFrame({"n": [1, None], "name": ["a", None], "x": [0.5, None]}).to_dict("records")
+    query = "SELECT n IS NULL, name IS NULL, isnan(x) FROM t ORDER BY x"
+    assert values(hw.sql(query, t=records)) == [(False, False, False), (False, True, True)]
+    declared = "CREATE TABLE t (n BIGINT, name STRING, x DOUBLE) WITH ('connector' = 'file', 'path' = 't.jsonl', 'format' = 'json');"
+    assert values(hw.sql(declared + query, t=records)) == [(False, False, False), (True, True, True)]
+
+
 def test_a_declared_frame_has_event_time_and_none_of_its_rows_is_late(rng):
     seconds = [rng.randrange(600) for _ in range(20_000)]
     frame = {"shop": ["a"] * len(seconds), "ts": [START + timedelta(seconds=second) for second in seconds]}

@@ -44,6 +44,18 @@ def test_a_call_is_made_once_for_each_row_that_reaches_it(project, query, rows, 
     assert "".join(sorted(project.lines("calls"))) == calls
 
 
+def test_nan_in_a_result_is_null_except_in_a_float(project):
+    functions = """
+        CREATE FUNCTION whole(n BIGINT) RETURNS BIGINT LANGUAGE python AS $$
+            def whole(n): return float("nan")
+        $$;
+        CREATE FUNCTION parts(n BIGINT) RETURNS ROW<name STRING, tags ARRAY<STRING>, x DOUBLE> LANGUAGE python AS $$
+            def parts(n): return [float("nan")] * 3
+        $$;"""
+    rows = project.rows(project.table(COLUMNS, NUMBERS[:1]) + functions, "SELECT whole(n) AS w, parts(n) AS p FROM t")
+    assert rows == [[None, {"name": None, "tags": None, "x": "NaN"}]]
+
+
 def test_planning_runs_no_python(project):
     project.write("p.sql", project.table(COLUMNS, NUMBERS) + INVERSE + "SELECT inverse(1) + n FROM t;")
     for command in ["check", "explain"]:

@@ -45,6 +45,22 @@ def test_a_missing_key_is_null_unless_it_is_there_in_another_case(project):
     assert project.rows(source("a INT, b INT", "rows"), "SELECT * FROM t") == [[1, None], [3, None], [4, 4], [5, None], [None, 2]]
 
 
+def test_nan_is_null_except_in_a_float(project):
+    project.write(
+        "own.py",
+        """
+        nan = float("nan")
+        def rows():
+            yield {"n": 2.0, "NAME": "NaN", "x": 0.5, "day": "2026-01-02", "inner": {"counts": [nan, 1], "x": nan}}
+            yield {"n": nan, "NAME": nan, "x": nan, "day": nan, "inner": nan}
+        """,
+    )
+    table = source("n INT, name STRING, x DOUBLE, day DATE, `inner` ROW<counts ARRAY<INT>, x FLOAT>", "rows")
+    expected = [[2, "NaN", 0.5, "2026-01-02", {"counts": [None, 1], "x": "NaN"}], [None, None, "NaN", None, None]]
+    assert project.rows(table, "SELECT * FROM t") == expected
+    assert project.rows(table, "SELECT name FROM t") == [["NaN"], [None]]
+
+
 def test_positions_and_batch_ids_survive_a_kill_and_a_rescale(project):
     project.write(
         "own.py",

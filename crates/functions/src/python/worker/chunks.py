@@ -23,7 +23,7 @@ from uuid import UUID, uuid4
 import pyarrow as pa
 
 from .link import BAD_ROW, Failure
-from .values import NONE, Misfit, check, is_missing, is_plain_cast, values_of
+from .values import NONE, Misfit, check, is_missing, is_nan, is_plain_cast, values_of
 from .variants import to_json
 
 BATCH_ROWS = 8192
@@ -96,21 +96,36 @@ ENCODER = json.JSONEncoder(allow_nan=False, separators=(",", ":"), default=plain
 DIVIDER = uuid4().hex
 
 
-def json_of(row: dict[str, Any]) -> str:
+def nan_as_null(value: Any, of: pa.DataType) -> Any:
+    """A `plain` value with None for each NaN that is not of a float type. pandas has NaN for a missing value of any type."""
+    if is_nan(value):
+        return value if pa.types.is_floating(of) else None
+    if isinstance(value, list) and pa.types.is_list(of):
+        return [nan_as_null(element, of.value_type) for element in value]
+    if isinstance(value, dict) and pa.types.is_map(of):
+        return {key: nan_as_null(item, of.item_type) for key, item in value.items()}
+    if isinstance(value, dict) and pa.types.is_struct(of):
+        types = {field.name.lower(): field.type for field in of} | {field.name: field.type for field in of}
+        found = {key: types.get(key, types.get(str(key).lower())) for key in value}
+        return {key: part if found[key] is None else nan_as_null(part, found[key]) for key, part in value.items()}
+    return value
+
+
+def json_of(row: dict[str, Any], of: pa.DataType) -> str:
     try:
         return ENCODER.encode(row)
     except (TypeError, ValueError):
-        return to_json(plain(row))
+        return to_json(nan_as_null(plain(row), of))
 
 
-def json_of_each(rows: list[dict[str, Any]]) -> list[str]:
+def json_of_each(rows: list[dict[str, Any]], of: pa.DataType) -> list[str]:
     """A call of the encoder costs more than a small row, so all rows are encoded as one list, which is then cut at dividers."""
     divided: list[Any] = [DIVIDER] * (2 * len(rows) - 1)
     divided[::2] = rows
     try:
         return ENCODER.encode(divided)[1:-1].split(f',"{DIVIDER}",') if rows else []
     except (TypeError, ValueError):
-        return list(map(json_of, rows))
+        return [json_of(row, of) for row in rows]
 
 
 class Converter:
@@ -119,6 +134,7 @@ class Converter:
         self.columns = columns
         # The keys of a dict literal are interned, and are then found without a comparison of strings.
         self.names = list(map(sys.intern, names))
+        self.row_type = pa.struct(zip(names, columns.types))
         self.integer_names = [name for name, column in zip(names, self.columns) if pa.types.is_integer(column.type)]
         self.exact_types = [next((kinds for fits, kinds in EXACT_TYPES if fits(column.type)), set()) | {NONE} for column in columns]
         # A generator may change what it has yielded. A flat dict is copied, and a nested one is encoded at once.
@@ -155,13 +171,13 @@ class Converter:
                 if type(row.get(name)) is bool:
                     row[name] = int(row[name])
         try:
-            return json_of_each(rows)
+            return json_of_each(rows, self.row_type)
         except TypeError:
             # A key that no query reads may have any value, as it may in the shortcut.
             names = {name.lower() for name in self.names}
             rows = [{key: value for key, value in row.items() if str(key).lower() in names} for row in rows]
         try:
-            return json_of_each(rows)
+            return json_of_each(rows, self.row_type)
         except TypeError as error:
             raise Failure(BAD_ROW, f"{self.source} has yielded a value that no column takes: {error}", "convert it first") from None
 

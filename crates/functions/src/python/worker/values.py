@@ -39,6 +39,15 @@ def is_missing(kind: type) -> bool:
     return kind is NONE or kind.__name__ in ("NAType", "NaTType")
 
 
+def is_nan(value: Any) -> bool:
+    return isinstance(value, float) and math.isnan(value)
+
+
+def is_null(value: Any) -> bool:
+    """True if `value` is NULL in a type other than a float. pandas has NaN for a missing value of any type."""
+    return is_missing(type(value)) or is_nan(value)
+
+
 def copy_variant(value: Any) -> tuple[str] | None:
     try:
         return None if is_missing(type(value)) else (to_json(value),)
@@ -48,8 +57,10 @@ def copy_variant(value: Any) -> tuple[str] | None:
 
 def copier(of: pa.DataType) -> Callable[[Any], Any]:
     """Makes plain lists, dicts and tuples of a result. They are copies, since a function may change what it has returned or yielded."""
-    if not of.num_fields:
+    if pa.types.is_floating(of):
         return lambda value: None if is_missing(type(value)) else value
+    if not of.num_fields:
+        return lambda value: None if is_null(value) else value
     if is_variant(of):
         return copy_variant
     names = [of.field(index).name for index in range(of.num_fields)]
@@ -82,7 +93,7 @@ def copier(of: pa.DataType) -> Callable[[Any], Any]:
         return tuple(copy(part) for copy, part in zip(parts, value))
 
     copy = copy_map if pa.types.is_map(of) else copy_row if pa.types.is_struct(of) else copy_list
-    return lambda value: None if is_missing(type(value)) else copy(value)
+    return lambda value: None if is_null(value) else copy(value)
 
 
 def check(values: Sequence[Any], of: pa.DataType, kinds: set[type] | None = None) -> None:
@@ -113,6 +124,8 @@ def array_of(values: Sequence[Any], of: pa.DataType) -> pa.Array:
     kinds = set(map(type, values))
     if any(kind is not NONE and is_missing(kind) for kind in kinds):
         return array_of([None if is_missing(type(value)) else value for value in values], of)
+    if not pa.types.is_floating(of) and any(issubclass(kind, float) for kind in kinds) and any(map(is_nan, values)):
+        return array_of([None if is_nan(value) else value for value in values], of)
     check(values, of, kinds)
     return pa.array(values, of)
 
