@@ -11,6 +11,9 @@ use std::sync::Arc;
 
 pub(super) const MAIN: &str = "main";
 
+/// The key in [`Metadata::others`] of the list of earlier versions.
+pub(super) const METADATA_LOG: &str = "metadata-log";
+
 pub(super) type Properties = BTreeMap<String, String>;
 
 /// Fields without a name here are kept, because a table without a server gets its next version from this one.

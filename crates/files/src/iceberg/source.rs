@@ -4,6 +4,7 @@ mod listing;
 mod name;
 mod reader;
 mod start;
+mod transactions;
 
 use super::metadata::Metadata;
 use super::options::{PARTITION, STREAMING};
@@ -29,8 +30,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Maximum number of snapshots that one search for new splits reads. The first search after a restart reads all.
-const SNAPSHOTS_MAX: usize = 1000;
+/// Maximum number of commits that one search for new splits reads. The first search after a restart reads all.
+const COMMITS_MAX: usize = 1000;
 
 /// The source that `table` describes.
 pub(super) fn source(table: &highwater_connector::Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
@@ -138,7 +139,8 @@ impl Source for IcebergSource {
     }
 
     fn commit_of(&self, split: &str) -> Option<i64> {
-        SplitName::parse(split).ok().filter(|name| !name.is_divisible)?.position.snapshot_id
+        let name = SplitName::parse(split).ok().filter(|name| !name.is_divisible)?;
+        name.transaction_end.or(name.position.snapshot_id)
     }
 
     fn restrict(&self, ranges: &ColumnRanges, is_recorded: bool) {
@@ -170,7 +172,7 @@ impl Source for IcebergSource {
             if is_resumed { table.load_with_retries()? } else { table.load()? },
             Some(&last.table),
         )?;
-        let limit = if is_resumed { usize::MAX } else { SNAPSHOTS_MAX };
+        let limit = if is_resumed { usize::MAX } else { COMMITS_MAX };
         let splits =
             self.listing(&table, &metadata).next_splits(follow, &last, limit).map_err(|error| table.locate(error))?;
         self.resumed.store(false, Relaxed);

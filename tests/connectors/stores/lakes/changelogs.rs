@@ -123,6 +123,52 @@ fn a_follower_passes_through_each_committed_state() {
 }
 
 #[test]
+fn the_snapshots_of_a_transaction_are_one_commit() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder));
+    let mut run = Run::start(&table, 1);
+    // A transaction replaces the first row with the second and the third snapshot. Two more commits follow.
+    let commits = [inserts(0..1), vec![(0, None)], inserts(1..2), inserts(2..3), inserts(3..4)];
+    run.commit(&commits[0]);
+    let start = Follower::start(table.followed(true), COLUMNS);
+    commits[1..].iter().for_each(|changes| run.commit(changes));
+    let path = table.folder().join(format!("metadata/v{}.metadata.json", table.files_like("v*.metadata.json").len()));
+    let written: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+
+    // The arguments and the result are numbers of snapshots. A snapshot's number is also its time.
+    let states = |is_java: bool, branch: &str, logged: &[usize], versions: &[usize]| {
+        let mut metadata = written.clone();
+        for (number, snapshot) in metadata["snapshots"].as_array_mut().unwrap().iter_mut().enumerate() {
+            snapshot["timestamp-ms"] = json!(number);
+            snapshot["summary"] = json!({"operation": snapshot["summary"]["operation"]});
+            if is_java {
+                snapshot["summary"]["iceberg-version"] = json!("Apache Iceberg 1.9.0");
+            }
+        }
+        let entry = |number: &usize| json!({"snapshot-id": written["snapshots"][*number]["snapshot-id"], "timestamp-ms": number});
+        metadata["snapshot-log"] = logged.iter().map(entry).collect();
+        metadata["metadata-log"] = versions.iter().map(|time| json!({"timestamp-ms": time})).collect();
+        metadata["refs"][branch] = written["refs"]["main"].clone();
+        fs::write(&path, metadata.to_string()).unwrap();
+
+        let table = start.table.with("branch", branch);
+        let mut follower = Follower { table, last: start.last.clone(), rows: start.rows.clone(), ..start };
+        let number_of = |rows: &Vec<String>| (0..5).find(|last| lines_after(&commits[..=*last].concat()) == *rows);
+        Vec::from_iter(follower.catch_up().unwrap().iter().map(|rows| number_of(rows).unwrap()))
+    };
+    let all = [0, 1, 2, 3, 4];
+    assert_eq!(states(true, "main", &[0, 2, 3, 4], &[]), [2, 3, 4]);
+    assert_eq!(states(true, "audit", &[0], &[0, 2, 3]), [2, 3, 4]);
+    // PyIceberg logs every snapshot, so only the versions of the metadata tell, as far as they are logged.
+    assert_eq!(states(false, "main", &all, &[0, 2, 3]), [2, 3, 4]);
+    assert_eq!(states(false, "main", &all, &[3]), [3, 4]);
+    assert_eq!(states(false, "main", &all, &[]), [4]);
+    // These are separate commits.
+    assert_eq!(states(false, "main", &all, &[0, 1, 2, 3]), [1, 2, 3, 4]);
+    assert_eq!(states(true, "main", &all, &[]), [1, 2, 3, 4]);
+}
+
+#[test]
 #[ignore = "needs Iceberg"]
 fn the_three_kinds_of_deletes_of_another_writer_are_retractions() {
     let table = in_catalog(catalog());

@@ -4,7 +4,7 @@
 //! names a recent version, and the latest is the last one that follows it without a gap.
 
 use super::{Catalog, Loaded, TableName};
-use crate::iceberg::metadata::{Change, MAIN, Metadata, NewTable, Properties, SnapshotChange, damaged};
+use crate::iceberg::metadata::{Change, MAIN, METADATA_LOG, Metadata, NewTable, Properties, SnapshotChange, damaged};
 use crate::iceberg::options::WAREHOUSE;
 use crate::iceberg::retention::DeclaredRetention;
 use crate::lake::removal::delete_table;
@@ -26,8 +26,6 @@ use tracing::warn;
 const PLAIN: &str = ".metadata.json";
 const COMPRESSED: &str = ".gz.metadata.json";
 const HINT: &str = "version-hint.text";
-/// The key in [`Metadata::others`] of the list of earlier versions.
-const METADATA_LOG: &str = "metadata-log";
 
 pub(super) struct DirectoryCatalog {
     warehouse: String,

@@ -6,6 +6,7 @@
 use super::name::{Change, Deletes, SnapshotAddress, SplitName, without_statistics};
 use super::reader::{GAP_HELP, Scan, TableSchema};
 use super::start::Position;
+use super::transactions::Transactions;
 use crate::iceberg::manifest::{ContentFile, Manifest, Status, read_list, read_manifest};
 use crate::iceberg::metadata::{MAIN, Metadata, Snapshot};
 use crate::iceberg::options::{BRANCH, CHANGELOG, MONITOR_INTERVAL, SKIP_DELETES, SKIP_OVERWRITES};
@@ -87,6 +88,8 @@ struct Step<'a> {
     /// None for an empty table.
     before: Option<SnapshotAddress>,
     after: &'a Arc<Snapshot>,
+    /// See [`SplitName::transaction_end`].
+    transaction_end: Option<i64>,
     method: Method,
     old_schema: Arc<TableSchema>,
     schema: Arc<TableSchema>,
@@ -150,7 +153,7 @@ impl<'a> Listing<'a> {
         Ok(SplitName::encode(splits, maker.without_file))
     }
 
-    /// The splits of up to `limit` snapshots after that of the split `last`.
+    /// The splits of up to `limit` commits after the snapshot of the split `last`.
     pub fn next_splits(&self, follow: &Follow, last: &SplitName, limit: usize) -> Result<Vec<String>> {
         let schema = self.scan.schema(self.metadata, last.schema.as_ref())?;
         let steps = self.steps_after(follow, last, Arc::clone(&schema), limit)?;
@@ -167,7 +170,7 @@ impl<'a> Listing<'a> {
         for (step, added) in steps.iter().zip(concurrently(&steps, |step| self.added_splits(step))?) {
             for split in added.into_iter().chain(self.changed_splits(follow, step)?) {
                 if !self.leaves_out(&split)? {
-                    splits.push(split);
+                    splits.push(SplitName { transaction_end: step.transaction_end, ..split });
                 }
             }
         }
@@ -195,8 +198,11 @@ impl<'a> Listing<'a> {
         let snapshots =
             target.map_or_else(|| self.snapshots_after(&follow.branch, last.position), |head| Ok(vec![head]))?;
         let current = self.metadata.current_schema_id;
+        let transactions = Transactions::of(self.metadata, &follow.branch);
+        let commits = snapshots.chunk_by(|snapshot, child| !transactions.was_visible(snapshot, child)).take(limit);
         let mut steps = Vec::new();
-        for after in snapshots.into_iter().take(limit) {
+        for (after, end) in commits.flat_map(|commit| commit.iter().map(move |after| (*after, commit.last()))) {
+            let transaction_end = end.map(|end| end.snapshot_id).filter(|id| *id != after.snapshot_id);
             let old_schema = Arc::clone(&schema);
             let id = after.schema_id.filter(|_| target.is_none()).unwrap_or(current);
             // a follower that begins at an old snapshot reads it by the schema of its own start
@@ -223,7 +229,7 @@ impl<'a> Listing<'a> {
                 warn!(table = self.table.describe(), "{problem}; only its new files are");
                 method = Method::AddedFiles;
             }
-            steps.push(Step { before, after, method, old_schema, schema: Arc::clone(&schema) });
+            steps.push(Step { before, after, transaction_end, method, old_schema, schema: Arc::clone(&schema) });
         }
         Ok(steps)
     }

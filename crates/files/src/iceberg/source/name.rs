@@ -42,6 +42,9 @@ pub(super) struct SplitName {
     /// True in the initial snapshot of an append-only stream, of which a checkpoint may have a part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_divisible: bool,
+    /// If the snapshot of `position` is inside a transaction: the id of that transaction's last snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transaction_end: Option<i64>,
 }
 
 /// The rows of a file that one snapshot has, and another has not.
