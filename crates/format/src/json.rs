@@ -14,6 +14,7 @@
 
 pub(crate) mod by_name;
 pub(crate) mod columns;
+mod envelope;
 pub mod field_order;
 pub mod framing;
 mod non_finite;
@@ -29,7 +30,7 @@ use crate::scalars::out_of_range;
 use crate::unmatched::warn_if_no_column_matches;
 use crate::variant::text::single_value;
 use crate::{BYTE_ORDER_MARK, BadRecord, CONVERT, Decode, Encode, RECORD_BYTES_MAX, in_batches, reason, warn_once};
-use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StringArray, StructArray};
+use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StringArray, StructArray, new_empty_array};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use arrow::json::EncoderOptions;
 use arrow::json::writer::make_encoder;
@@ -123,7 +124,13 @@ impl JsonDecoder {
         let (mut columns, mut first) = (Vec::with_capacity(self.parts.len()), None);
         for (column, (part, values)) in self.parts.iter().zip(&found.values).enumerate() {
             let context = Context { lenient, padding: texts.padding(), fields: found.fields(column) };
-            match part.column(&values[..end], context) {
+            let column = if envelope::is_payload(part, texts.all) {
+                let schema_of = |row: usize| envelope::schema_of(text_of(records.value(range.start + row)).ok()?);
+                envelope::payloads(part, &values[..end], schema_of, context)
+            } else {
+                part.column(&values[..end], context)
+            };
+            match column {
                 Ok(column) => columns.push(column),
                 Err(mut mismatch) => {
                     mismatch.path.insert(0, part.name.clone());
@@ -348,12 +355,16 @@ impl JsonEncoder {
     /// Makes an encoder for rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<Self> {
         let named = with_names(schema);
-        let fields = named.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
+        let fields: Fields = named.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
         let options = writer::encoder_options(settings);
-        let mut encoder = JsonEncoder { fields, options, records: RecordWriter::default() };
         // types that JSON cannot hold are refused before the first row
-        encoder.encode(&Batch::new_empty(Arc::new(Schema::new(encoder.fields.clone()))))?;
-        Ok(encoder)
+        for field in &fields {
+            let column = new_empty_array(field.data_type());
+            make_encoder(field, column.as_ref(), &options).map_err(|error| {
+                Error::invalid(format!("format 'json' cannot write column \"{}\": {}", field.name(), reason(&error)))
+            })?;
+        }
+        Ok(JsonEncoder { fields, options, records: RecordWriter::default() })
     }
 }
 

@@ -1,8 +1,8 @@
 //! Writes columns as JSON values.
 //!
 //! Whatever a column's values have in common is prepared once for a batch: its name with the punctuation around it, the form of its
-//! values, and whether any text needs escapes. Arrow writes lists, maps, floating-point numbers and rare types, and asks [`Encoders`] for
-//! their parts.
+//! values, and whether any text needs escapes. Arrow writes lists, maps with text keys, floating-point numbers and rare types, and asks
+//! [`Encoders`] for their parts.
 //!
 //! The bytes must not change between releases, because a key's bytes decide its partition.
 
@@ -11,7 +11,7 @@ use super::non_finite::NonFiniteEncoders;
 use super::scan::compact;
 use crate::printer::{Printer, SQL_TIMESTAMP, SQL_TIMESTAMP_WITH_ZONE, TimeStyle};
 use crate::swar::{SPARE_BYTES, append_prefix};
-use arrow::array::{Array, AsArray, BinaryArray, StringArray, StructArray};
+use arrow::array::{Array, AsArray, BinaryArray, MapArray, StringArray, StructArray};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, FieldRef};
 use arrow::error::ArrowError;
@@ -68,6 +68,7 @@ enum Values<'a> {
     },
     Base64(&'a BinaryArray),
     Objects(Objects<'a>),
+    Maps(Maps<'a>),
     Arrow(NullableEncoder<'a>),
 }
 
@@ -89,6 +90,9 @@ impl<'a> Values<'a> {
                 Some(Values::Variants { texts, has_line_breaks: memchr::memchr2(b'\n', b'\r', used).is_some() })
             }
             DataType::Struct(_) => Some(Values::Objects(Objects::new(array.as_struct(), style, options)?)),
+            DataType::Map(..) if !array.as_map().key_type().is_string() => {
+                Some(Values::Maps(Maps::new(array.as_map(), options)?))
+            }
             kind if kind.is_numeric() => Printer::new(array, style).map(Values::Numbers),
             _ => Printer::new(array, style).map(Values::Times),
         })
@@ -113,6 +117,7 @@ impl Encoder for Values<'_> {
                 write_quoted(out, |out| out.extend_from_slice(BASE64_STANDARD.encode(values.value(row)).as_bytes()));
             }
             Values::Objects(objects) => objects.write(row, out),
+            Values::Maps(maps) => maps.write(row, out),
             Values::Arrow(encoder) => encoder.encode(row, out),
         }
     }
@@ -168,6 +173,59 @@ impl<'a> Objects<'a> {
         match out.get_mut(start) {
             Some(first_comma) => *first_comma = b'{',
             None => out.push(b'{'),
+        }
+        out.push(b'}');
+    }
+}
+
+/// Writes maps whose keys are not texts. Each key is written like a value of its type, in quotes, as in the JSON of Protocol Buffers.
+struct Maps<'a> {
+    offsets: &'a [i32],
+    keys: NullableEncoder<'a>,
+    values: NullableEncoder<'a>,
+    writes_nulls: bool,
+}
+
+impl<'a> Maps<'a> {
+    fn new(maps: &'a MapArray, options: &'a EncoderOptions) -> Result<Self, ArrowError> {
+        if maps.key_type().is_nested() {
+            let reason = "the keys of a MAP must be scalars; use map_entries(…) to write it as an array";
+            return Err(ArrowError::JsonError(reason.into()));
+        }
+        let fields = maps.entries().fields();
+        Ok(Maps {
+            offsets: maps.value_offsets(),
+            keys: make_encoder(&fields[0], maps.keys().as_ref(), options)?,
+            values: make_encoder(&fields[1], maps.values().as_ref(), options)?,
+            writes_nulls: options.explicit_nulls(),
+        })
+    }
+
+    #[inline(never)]
+    fn write(&mut self, row: usize, out: &mut Vec<u8>) {
+        out.push(b'{');
+        let start = out.len();
+        for entry in self.offsets[row] as usize..self.offsets[row + 1] as usize {
+            let is_null = self.values.is_null(entry);
+            if is_null && !self.writes_nulls {
+                continue;
+            }
+            if out.len() > start {
+                out.push(b',');
+            }
+
+            let key = out.len();
+            self.keys.encode(entry, out);
+            if out.get(key) != Some(&b'"') {
+                out.insert(key, b'"');
+                out.push(b'"');
+            }
+            out.push(b':');
+            if is_null {
+                out.extend_from_slice(b"null");
+            } else {
+                self.values.encode(entry, out);
+            }
         }
         out.push(b'}');
     }

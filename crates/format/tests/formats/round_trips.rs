@@ -629,3 +629,67 @@ fn columns_that_a_format_cannot_carry_are_refused() {
     check("csv", &[&list], "format 'csv' cannot carry column \"x\" of type ARRAY<BIGINT>");
     check("csv", &[&DataType::Binary], "format 'csv' cannot carry column \"x\" of type BYTES");
 }
+
+#[test]
+fn a_map_with_scalar_keys_is_an_object_in_json() {
+    let map_of = |key: DataType, value: DataType| {
+        let [key, value] = [Field::new("key", key, false), Field::new("value", value, true)];
+        Field::new_map("m", "entries", key, value, false, true).data_type().clone()
+    };
+    let check = |key: DataType, keys: [&str; 2]| {
+        let full = format!(r#"{{"m":{{"{}":{{"7":"a"}},"{}":null}}}}"#, keys[0], keys[1]);
+        let records = [r#"{"m":{}}"#, &full, r#"{"m":null}"#];
+        assert_eq!(read_json(&[("m", map_of(key, map_of(DataType::Int32, DataType::Utf8)))], &records), records);
+    };
+    check(DataType::Int64, ["-9223372036854775808", "0"]);
+    check(DataType::UInt64, ["18446744073709551615", "1"]);
+    check(DataType::Boolean, ["true", "false"]);
+    check(DataType::Float64, ["1.5", "NaN"]);
+    check(DataType::Decimal128(5, 2), ["1.50", "-0.01"]);
+    check(DataType::Date32, ["2026-01-02", "1969-12-31"]);
+    check(DataType::Timestamp(TimeUnit::Microsecond, None), ["2026-01-02 03:04:05.500", "1970-01-01 00:00:00"]);
+    check(DataType::Binary, ["00ff", "61"]);
+
+    let schema_of = |key| Arc::new(Schema::new(vec![Field::new("m", map_of(key, DataType::Utf8), true)]));
+    let sparse = format("json", &[("json.encode.nulls", "false")]);
+    let numbered = schema_of(DataType::Int32);
+    let rows = decoder(&sparse, &numbered).decode(&BinaryArray::from_iter_values([r#"{"m":{"1":null,"2":"b"}}"#]));
+    assert_eq!(texts(&sparse.encoder(&numbered).unwrap().encode(&rows.unwrap()).unwrap()), [r#"{"m":{"2":"b"}}"#]);
+
+    let refusal = sparse.encoder(&schema_of(DataType::new_list(DataType::Int32, true))).err().unwrap();
+    assert!(refusal.to_string().contains("column \"m\": the keys of a MAP must be scalars"), "{refusal}");
+}
+
+#[test]
+fn the_payload_of_an_envelope_is_read_by_the_schema_of_its_record() {
+    let envelope = |scale: u8, total: &str| {
+        let decimal = format!(
+            r#""type":"bytes","name":"org.apache.kafka.connect.data.Decimal","parameters":{{"scale":"{scale}"}}"#
+        );
+        let at = r#"{"field":"at","type":"int64","name":"org.apache.kafka.connect.data.Timestamp"}"#;
+        let fields =
+            format!(r#"{{"field":"total",{decimal}}},{{"field":"raw",{decimal}}},{at},{{"field":"b","type":"bytes"}}"#);
+        let payload = format!(r#"{{"total":"{total}","raw":"BNI=","at":1500,"b":"/w=="}}"#);
+        format!(r#"{{"schema":{{"type":"struct","fields":[{fields}]}},"payload":{payload}}}"#)
+    };
+    let fields = [
+        Field::new("total", DataType::Decimal128(9, 3), true),
+        Field::new("raw", DataType::Utf8, true),
+        Field::new("at", DataType::Timestamp(TimeUnit::Microsecond, None), true),
+        Field::new("b", DataType::Binary, true),
+    ];
+    let payload = DataType::Struct(fields.into_iter().collect());
+    let row = |total: &str| {
+        format!(r#"{{"payload":{{"total":{total},"raw":"BNI=","at":"1970-01-01 00:00:01.500","b":"ff"}}}}"#)
+    };
+    let plain = r#"{"payload":{"total":"5","raw":"BNI=","at":1500000,"b":"ff"}}"#;
+    let records = [&envelope(2, "BNI="), &envelope(2, "/w=="), plain, &envelope(3, "BNI=")];
+    assert_eq!(read_json(&[("payload", payload.clone())], &records), ["12.340", "-0.010", "5.000", "1.234"].map(row));
+
+    let schema = Arc::new(Schema::new(vec![Field::new("payload", payload, true)]));
+    let mut decoder = decoder(&format("json", &[]), &schema);
+    let said = bad(decoder.as_mut(), &[plain.as_bytes(), envelope(2, "?").as_bytes()]);
+    assert!(said.starts_with("1: column \"payload.total\""), "{said}");
+    let said = bad(decoder.as_mut(), &[envelope(2, "BNI=").as_bytes(), b"\xff"]);
+    assert!(said.starts_with("1: not UTF-8"), "{said}");
+}
