@@ -21,6 +21,8 @@ pub(crate) mod connect;
 pub mod event_encoder;
 pub(crate) mod events;
 pub mod metadata;
+#[doc(hidden)]
+pub mod mongodb;
 mod placeholders;
 pub(crate) mod whole_rows;
 
@@ -155,6 +157,10 @@ impl EventReader {
             };
             events.push(event.map_err(|reason| BadRecord { index, reason })?);
         }
+        let documents = quoted_documents(&events)?;
+        for (index, side, document) in &documents {
+            events[*index].sides[*side] = Some(document.as_str());
+        }
         let contexts = [0, 1].map(|side| {
             // rows are scanned again if one is in a payload, or is not used by its `op`
             let scanned = parts[0].values[side].iter().map(|row| row.map(str::as_ptr));
@@ -226,7 +232,11 @@ impl EventReader {
             return Ok(Event::default());
         }
         let op = op.filter(|op| op.starts_with('"')).map(unquoted).transpose()?;
-        let [retracts, adds] = used_sides(op.as_deref(), [before.is_some(), after.is_some()], self.keyed)?;
+        let given = [before.is_some(), after.is_some()];
+        let [retracts, adds] = used_sides(op.as_deref(), given, self.keyed).map_err(|reason| {
+            let is_mongodb = connector_of(source) == mongodb::CONNECTOR;
+            mongodb::missing_document(op.as_deref(), given).filter(|_| is_mongodb).unwrap_or(reason)
+        })?;
         if let Some(before) = before.filter(|_| retracts && self.checks_single_values) {
             refuse_single_field(before, source)?;
         }
@@ -255,6 +265,20 @@ impl LastSchema {
         }
         Node::new(&self.parsed).row()
     }
+}
+
+/// The [documents](mongodb::document) of the rows that are strings, each after the indexes of its event and its side.
+fn quoted_documents(events: &[Event]) -> Result<Vec<(usize, usize, String)>, BadRecord> {
+    let mut documents = Vec::new();
+    for (index, event) in events.iter().enumerate() {
+        for (side, row) in event.sides.into_iter().enumerate() {
+            if let Some(string) = row.filter(|row| row.starts_with('"')) {
+                let bad = |reason: String| BadRecord { index, reason: format!("\"{}\" is {reason}", SIDES[side]) };
+                documents.push((index, side, mongodb::document(string).map_err(bad)?));
+            }
+        }
+    }
+    Ok(documents)
 }
 
 /// Reads the rows `before` and `after` of `events` with `reader`.

@@ -189,3 +189,46 @@ fn generated_lists_and_maps_have_their_length() {
     let lengths = "CARDINALITY(array_distinct(l)) * 100 + CARDINALITY(m) * 10 + CARDINALITY(r.l)";
     assert_eq!(read("l ARRAY<BIGINT>, m MAP<STRING, INT>, r ROW<l ARRAY<ROW<n INT>>>", options, lengths), "533, 533");
 }
+
+#[test]
+fn the_documents_in_the_events_of_mongodb_are_rows() {
+    const COLUMNS: &str = "_id STRING, n BIGINT, friends ARRAY<ROW<id STRING>>, seen TIMESTAMP(3)";
+    let document = |id: &str, n: u8| {
+        let id = format!(r#"{{"$oid": "{id}"}}"#);
+        format!(
+            r#" {{"_id": {id}, "n": {{"$numberLong": "{n}"}}, "friends": [{{"id": {id}}}], "seen": {{"$date": 1500}}}}"#
+        )
+    };
+    let event = |op: &str, before: Option<String>, after: Option<String>| {
+        serde_json::json!({"op": op, "before": before, "after": after, "source": {"connector": "mongodb"}}).to_string()
+    };
+    let broker = broker();
+    let rows_after = |columns: &str, last: &str| {
+        let events =
+            [event("r", None, Some(document("a1", 1))), event("c", None, Some(document("b2", 2))), last.into()];
+        let records: Vec<Record> = events.iter().map(|event| (b"{}".as_slice(), event.as_str())).collect();
+        let options = format!("{}, 'format' = 'debezium-json'", topic(&broker, &records));
+        read(columns, &options, "concat_ws(' ', _id, CAST(n AS STRING), friends[1].id, CAST(seen AS STRING))")
+    };
+    let keyed = format!("{COLUMNS}, PRIMARY KEY (_id) NOT ENFORCED");
+    let second = "b2 2 b2 1970-01-01 00:00:01.500";
+
+    let update = event("u", None, Some(document("a1", 3)));
+    assert_eq!(rows_after(&keyed, &update), format!("a1 3 a1 1970-01-01 00:00:01.500, {second}"));
+    let delete = event("d", Some(document("a1", 1)), None);
+    let enveloped = format!(
+        r#"{{"schema":{{"fields":[{{"field":"before","name":"io.debezium.data.Json"}}]}},"payload":{delete}}}"#
+    );
+    assert_eq!(rows_after(&keyed, &enveloped), second);
+    assert_eq!(rows_after(COLUMNS, &delete), second);
+
+    for (columns, last, advice) in [
+        (COLUMNS, update, "declare PRIMARY KEY (_id)"),
+        (keyed.as_str(), event("u", None, None), "capture.mode to change_streams_update_full"),
+        (keyed.as_str(), event("d", None, None), "change_streams_update_full_with_pre_image"),
+        (keyed.as_str(), event("c", None, Some(r#"{"_id": "#.into())), "after is a string that has no document"),
+    ] {
+        let said = rows_after(columns, &last);
+        assert!(said.contains("offset 2") && said.contains(advice), "{said}");
+    }
+}

@@ -45,7 +45,7 @@ pub(crate) struct WholeEvents {
 
 /// True if Debezium's `connector` works only with databases that log whole rows.
 pub(crate) fn logs_whole_rows(connector: &str) -> bool {
-    matches!(connector, "mysql" | "mariadb" | "sqlserver" | "db2")
+    matches!(connector, "mysql" | "mariadb" | "sqlserver" | "db2" | "mongodb")
 }
 
 /// The check of one split.
