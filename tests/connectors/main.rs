@@ -19,6 +19,7 @@ mod mirror_migrations;
 #[cfg(feature = "mysql")]
 mod mysql;
 mod outages;
+mod outgrown;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod probes;

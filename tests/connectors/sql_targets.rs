@@ -1,6 +1,7 @@
 //! Checks of a sink in an SQL database that hold for PostgreSQL and MySQL alike.
 
 use crate::idempotent::{batch, context, sink};
+use crate::outgrown::Outgrown;
 use crate::runs::{Run, assert_says, eventually, writing};
 use highwater::connector::delay::{Delay, DelayKind};
 use highwater::connector::{Context, Publisher, ShardName, Sink};
@@ -144,4 +145,32 @@ pub fn columns_follow_the_definition_only_in_a_created_table(
     run_sql(log.lines().find_map(|line| line.split_once("to keep all of them, run: ")).unwrap().1);
     run.succeeds(&[]);
     assert!(is_exact("own") && !run.log().contains("would be rounded"), "{}", run.log());
+}
+
+/// The arguments are those of [`columns_follow_the_definition_only_in_a_created_table`].
+pub fn a_created_table_keeps_values_that_outgrow_their_types(
+    options: &dyn Fn(&str) -> String,
+    run_sql: &dyn Fn(&str),
+    count: &dyn Fn(&str) -> u64,
+) {
+    let created = |table: &str| format!("{}, 'sink.auto-create' = 'true'", options(table));
+    for (table, values, advised, kept) in [
+        ("outgrown_price", ["2", "2.5"], "DOUBLE", "v = 2.5"),
+        ("outgrown_code", ["2", "007"], "STRING", "length(v) = 3"),
+        ("outgrown_day", ["2026-01-02", "2026-01-02 03:04:05"], "TIMESTAMP", "v2 = '2026-01-02 03:04:05'"),
+    ] {
+        let exists = || count(&format!("information_schema.tables WHERE table_name = '{table}'")) > 0;
+        let rows = || if exists() { count(table) as usize } else { 0 };
+        let pipeline = Outgrown::new(&created(table), values, advised, &rows);
+        if advised == "TIMESTAMP" {
+            pipeline.write_to_a_new_column();
+        } else {
+            run_sql(&pipeline.advice_after("widen the column, which keeps all rows: "));
+            pipeline.run_until(2);
+        }
+        assert_eq!(count(&format!("{table} WHERE {kept}")), 1);
+    }
+
+    writing("id BIGINT UNSIGNED", &created("hashes"), &[json!({"id": u64::MAX})]).succeeds(&[]);
+    assert_eq!(count("hashes WHERE id = 18446744073709551615"), 1);
 }

@@ -17,6 +17,8 @@ pub mod certificates;
 #[doc(hidden)]
 pub mod cloud;
 pub mod commits;
+#[doc(hidden)]
+pub mod counts;
 pub mod delay;
 pub mod flink;
 #[doc(hidden)]

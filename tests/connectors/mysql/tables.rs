@@ -4,7 +4,10 @@ use crate::idempotent::{
     Rows, batch, context, keeps_the_contract_with_a_marker, mistake, plan, publisher, sink, stager, write_now,
 };
 use crate::runs::{CHECKPOINTS, INPUT, OUTPUT, Run, Server, assert_says, copied, eventually, looking_up, writing};
-use crate::sql_targets::{Driven, columns_follow_the_definition_only_in_a_created_table};
+use crate::sql_targets::{
+    Driven, a_created_table_keeps_values_that_outgrow_their_types,
+    columns_follow_the_definition_only_in_a_created_table,
+};
 use crate::support::sources::refused;
 use highwater::connector::Publisher;
 use highwater::error::Result;
@@ -157,6 +160,11 @@ fn the_markers_of_a_second_copy_are_found(database: &Database) {
 fn only_a_created_table_is_widened(database: &Database) {
     let count = |rows: &str| database.connect().query_first(format!("SELECT count(*) FROM {rows}")).unwrap().unwrap();
     columns_follow_the_definition_only_in_a_created_table(
+        &|table| database.options(table),
+        &|text| database.sql(text),
+        &count,
+    );
+    a_created_table_keeps_values_that_outgrow_their_types(
         &|table| database.options(table),
         &|text| database.sql(text),
         &count,

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::runs::{assert_says, writing};
-use crate::sql_targets::{Driven, columns_follow_the_definition_only_in_a_created_table};
+use crate::sql_targets::{
+    Driven, a_created_table_keeps_values_that_outgrow_their_types,
+    columns_follow_the_definition_only_in_a_created_table,
+};
 use crate::support::postgres::{sql, unique};
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -136,6 +139,11 @@ fn only_a_created_table_is_widened() {
     let url = new_database();
     let count = |rows: &str| sql(&url, &format!("SELECT count(*) FROM {rows}")).parse().unwrap();
     columns_follow_the_definition_only_in_a_created_table(
+        &|table| options(&url, table),
+        &|text| drop(sql(&url, text)),
+        &count,
+    );
+    a_created_table_keeps_values_that_outgrow_their_types(
         &|table| options(&url, table),
         &|text| drop(sql(&url, text)),
         &count,

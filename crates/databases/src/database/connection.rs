@@ -5,7 +5,7 @@ pub(crate) mod watch;
 use super::alter::Alterer;
 use super::creation::Creation;
 use super::mapping::Mapping;
-use super::narrow::advise_widening;
+use super::narrow::{advise_widening, refuse_texts_as_numbers};
 use super::rounding::refuse_rounding;
 use arrow::datatypes::SchemaRef;
 use highwater_connector::request_size::RequestSize;
@@ -137,7 +137,11 @@ impl Definition {
     /// Refuses `rows` that the columns of `target` cannot hold.
     pub fn check(&self, target: &Target, rows: &Batch) -> Result<()> {
         target.mapping.check(rows, |error, column| advise_widening(error, &target.name, &target.mapping, column))?;
-        if self.is_copy.load(Ordering::Relaxed) { refuse_rounding(&target.mapping, rows) } else { Ok(()) }
+        if self.is_copy.load(Ordering::Relaxed) {
+            return refuse_rounding(&target.mapping, rows);
+        }
+        self.creation()
+            .map_or(Ok(()), |creation| refuse_texts_as_numbers(&target.name, &target.mapping, creation, rows))
     }
 
     /// True if the table, which has these `unique` keys, is still waiting for the key of `mapping`.

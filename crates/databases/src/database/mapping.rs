@@ -184,7 +184,13 @@ impl Mapping {
                 let message = format!("column \"{name}\" is GENERATED in {database}: it cannot be written");
                 return Err(Error::invalid(message).help("leave it out of this table"));
             }
-            self.check_type(index)?;
+            self.check_type(index).map_err(|error| {
+                let advice = format!(
+                    "to keep the values, give \"{name}\" another name and write them to a new column, which 'sink.auto-create' adds; {}",
+                    error.advice().unwrap_or_default()
+                );
+                error.help(advice)
+            })?;
         }
         match self.left_out(known).find(|column| column.is_not_null && !column.has_default && !column.is_generated) {
             None => Ok(()),

@@ -1,11 +1,15 @@
 //! Finds the columns that do not hold all values of their declared types, and the types that would.
 
+use super::convert::misfit;
+use super::creation::Creation;
 use super::mapping::{Mapping, Storage};
 use super::rounding::second_digits;
+use arrow::array::AsArray;
 use arrow::datatypes::DataType;
 use highwater_connector::schema_change::NarrowColumn;
 use highwater_connector::schema_change::type_names::is_wider;
-use highwater_core::error::Error;
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
 
 /// The digits before and after the point that the largest values of an integer or decimal type have.
 fn digits(data_type: &DataType) -> Option<(i32, i32)> {
@@ -93,8 +97,37 @@ pub fn retype_statement(table: &str, mapping: &Mapping, types: &[(usize, String)
 /// Adds the statement that widens `column` to the `error` about a value that does not fit it.
 pub fn advise_widening(error: Error, table: &str, mapping: &Mapping, column: usize) -> Error {
     let Some(wider) = wider_type(mapping, column) else { return error };
+    advise_type(error, table, mapping, column, wider)
+}
+
+fn advise_type(error: Error, table: &str, mapping: &Mapping, column: usize, wider: String) -> Error {
     let statement = retype_statement(table, mapping, &[(column, wider)]);
     error.help(format!("widen the column, which keeps all rows: {statement}")).caused_by(NarrowColumn)
+}
+
+/// Refuses a text such as `007` for a numeric column that `creation` would make a text. Such a column dates from an earlier definition,
+/// and the server would store 7.
+pub fn refuse_texts_as_numbers(table: &str, mapping: &Mapping, creation: &Creation, rows: &Batch) -> Result<()> {
+    for (index, (column, values)) in mapping.columns.iter().zip(rows.columns()).enumerate() {
+        let Some(texts) = values.as_string_opt::<i32>().filter(|_| column.storage.is_numeric()) else { continue };
+        let text_type = created_type(mapping, index);
+        if creation.type_of(&column.name) != Some(text_type.as_str()) {
+            continue;
+        }
+        if let Some(row) = texts.iter().position(|text| text.is_some_and(|text| !is_number(text, &column.storage))) {
+            let (_, reason) = misfit(values, row, &column.type_name);
+            let error = Error::data(format!("{}: column \"{}\": {reason}", mapping.describe(rows, row), column.name));
+            return Err(advise_type(error, table, mapping, index, text_type));
+        }
+    }
+    Ok(())
+}
+
+/// True if `text` is a number of the kind that `storage` holds, and no code with a plus sign or leading zeros.
+fn is_number(text: &str, storage: &Storage) -> bool {
+    let is_code = matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..]);
+    let is_whole = matches!(storage, Storage::Scalar(stored) if stored.is_integer());
+    !is_code && text.trim().parse::<f64>().is_ok_and(|number| !is_whole || number.fract() == 0.0)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::file::upload::{Layout, Part};
 use crate::lake::binding::Binding;
 use crate::lake::columns::Columns;
 use crate::lake::evolution::{AUTO_CREATE, DeclaredTable, SchemaEditor};
-use crate::lake::fields::id_of;
+use crate::lake::fields::{created_columns, id_of};
 use crate::lake::{Signature, TableLayout, parse_flag};
 use crate::storage::{Location, Storage};
 use arrow::array::{ArrayRef, AsArray};
@@ -91,7 +91,7 @@ impl Declaration {
             let indexes = text.split(';').filter_map(|name| column_called(&table.schema, name.trim()));
             partition_columns.extend(indexes.map(|index| columns.field(index).name().clone()));
         }
-        let schema = struct_type(columns.fields())?;
+        let schema = struct_type(&created_columns(table))?;
         let declaration = Declaration {
             location,
             upserts: !key.is_empty(),

@@ -17,7 +17,7 @@ use crate::file::upload::{Layout, Part};
 use crate::lake::binding::Binding;
 use crate::lake::columns::{Columns, convert_column};
 use crate::lake::evolution::DeclaredTable;
-use crate::lake::fields::id_of;
+use crate::lake::fields::{created_columns, id_of};
 use crate::lake::parquet_file::footer_of;
 use crate::lake::{Signature, TableLayout};
 use crate::storage::Storage;
@@ -27,7 +27,6 @@ use highwater_connector::schema_change::SchemaChange;
 use highwater_core::batch::{Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result};
 use highwater_format::WriteFile;
-use highwater_format::declared::with_names;
 use highwater_format::parquet::ParquetWriter;
 use parquet::file::properties::WriterPropertiesBuilder;
 use std::collections::{BTreeMap, HashMap};
@@ -52,10 +51,12 @@ pub(super) struct Declaration {
 
 impl Declaration {
     pub fn of(table: &highwater_connector::Table) -> Result<Declaration> {
-        let (options, columns) = (&table.options, with_names(&table.schema));
+        let options = &table.options;
         let mut last_column_id = 0;
-        let fields =
-            Field::from_arrow(&storable(columns.fields(), options.whole(&FORMAT_VERSION)?), &mut last_column_id)?;
+        let fields = Field::from_arrow(
+            &storable(&created_columns(table), options.whole(&FORMAT_VERSION)?),
+            &mut last_column_id,
+        )?;
         let mut schema = Schema { schema_id: 0, identifier_field_ids: Vec::new(), fields };
         schema.set_key(&table.primary_key);
         let spec = Spec::declared(options.text(&PARTITION).unwrap_or_default(), &schema);

@@ -254,7 +254,8 @@ impl Type {
         Ok(Type::primitive(match data_type {
             T::Boolean => "boolean",
             T::Int8 | T::Int16 | T::Int32 | T::UInt8 | T::UInt16 => "int",
-            T::Int64 | T::UInt32 | T::UInt64 => "long",
+            T::Int64 | T::UInt32 => "long",
+            T::UInt64 => "decimal(20, 0)",
             T::Float32 => "float",
             T::Float64 => "double",
             T::Utf8 => "string",

@@ -10,7 +10,7 @@ use arrow::row::{RowConverter, SortField};
 use highwater_core::batch::{Batch, batch_of, from_arrow, type_name};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::column_mapping::{ColumnMapping, renamed};
-use highwater_format::{Missing, with_field_names};
+use highwater_format::{BadRecord, Missing, with_field_names};
 use std::sync::Arc;
 
 /// Gives the value that a field of the table gets if it is not declared, as an array of one row. None stands for NULL.
@@ -101,7 +101,8 @@ impl Columns {
             match values {
                 Values::Declared { index, schema, mapping } => {
                     let column = renamed(&rows.project(&[*index]).map_err(from_arrow)?, schema)?;
-                    let converted = mapping.apply(column.columns(), count).map_err(|bad| Error::data(bad.reason))?;
+                    let refuse = |bad: BadRecord| misfit(bad.reason, schema.field(0), stored);
+                    let converted = mapping.apply(column.columns(), count).map_err(refuse)?;
                     Ok(with_field_names(converted.column(0), stored.data_type()))
                 }
                 Values::Constant(value) => take(value, &UInt32Array::from(vec![0; count]), None).map_err(from_arrow),
@@ -181,7 +182,20 @@ fn mismatch(declared: &Field, stored: &Field, path: &str) -> Error {
     }
     let [declared, stored] = [declared, stored].map(|field| type_name(field.data_type()));
     Error::invalid(format!("column \"{path}\" is declared as {declared}, but is {stored}"))
-        .help("declare it as the table has it, and CAST in the query")
+        .help(format!("{}; otherwise declare it as the table has it, and CAST in the query", new_column_advice(path)))
+}
+
+/// The error for a value of `declared` that `stored` cannot hold.
+fn misfit(reason: String, declared: &Field, stored: &Field) -> Error {
+    let error = Error::data(reason);
+    // Earlier releases created this type for an unsigned BIGINT, and it cannot be widened.
+    let is_signed = (declared.data_type(), stored.data_type()) == (&DataType::UInt64, &DataType::Int64);
+    if is_signed { error.help(new_column_advice(declared.name())) } else { error }
+}
+
+/// The advice for values that the type of the field at `path` cannot hold. Neither format can change the kind of a type.
+fn new_column_advice(path: &str) -> String {
+    format!("to keep the values, give \"{path}\" another name, which makes it a new column, or write to a new table")
 }
 
 /// Converts `rows` to the types of the `columns` that have their names. Missing fields are NULL.

@@ -1,7 +1,7 @@
 //! Decides how a table's schema follows a declaration, and the migrations of a mirrored table. The formats make the edits.
 
 use super::binding::{Binding, Link, describe_differences};
-use super::fields::{are_nested_alike, children, holds, id_of, wider_type};
+use super::fields::{are_nested_alike, children, created_columns, holds, id_of, wider_type};
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Fields, SchemaRef};
 use highwater_connector::schema_change::SchemaChange;
 use highwater_connector::{OptionSpec, Preset, Table, Takes};
@@ -53,6 +53,8 @@ pub struct DeclaredTable {
     name: String,
     /// The columns under their declared names.
     pub columns: SchemaRef,
+    /// See [`created_columns`].
+    created: Fields,
     pub primary_key: Vec<usize>,
     /// In a form that does not depend on its spelling. Empty if none is declared.
     pub partitioning: String,
@@ -78,6 +80,7 @@ impl DeclaredTable {
         Ok(DeclaredTable {
             name: table.name.clone(),
             columns,
+            created: created_columns(table),
             primary_key: table.primary_key.clone(),
             partitioning,
             alters: options.flag(&AUTO_CREATE)?,
@@ -155,7 +158,7 @@ impl DeclaredTable {
 
     /// Makes the declared renames, and those `changes` that [`DeclaredTable::extend`] cannot derive.
     pub fn migrate(&self, schema: &mut dyn SchemaEditor, former: &Binding, changes: &[SchemaChange]) -> Result<()> {
-        let declared = self.columns.fields();
+        let declared = &self.created;
         for change in self.renames.iter().chain(changes).filter(|_| self.alters) {
             let table = schema.fields()?;
             let links = former.renew(declared, &table).links;
@@ -226,7 +229,7 @@ impl DeclaredTable {
                 schema.allow_null(column);
             }
         }
-        self.extend_fields(schema, &[], self.columns.fields(), &links, &table)
+        self.extend_fields(schema, &[], &self.created, &links, &table)
     }
 
     fn extend_fields(

@@ -1,9 +1,11 @@
 //! The fields of a table's schema in Arrow: their ids, their nested fields, and the values that their types hold.
 
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use highwater_connector::Table;
+use highwater_connector::counts::is_count;
 use highwater_core::batch::variant::is_variant;
 use highwater_format::UUID;
-use highwater_format::declared::parts;
+use highwater_format::declared::{parts, with_names};
 use highwater_format::variant::binary::{encoded_type, is_encoded};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 
@@ -38,6 +40,19 @@ pub fn with_children(field: &Field, mut children: Vec<Field>) -> Field {
     field.clone().with_data_type(data_type)
 }
 
+/// The columns with which `table` is created or extended: the declared ones, with signed types for [counts](is_count).
+pub fn created_columns(table: &Table) -> Fields {
+    fn signed(field: &Field) -> Field {
+        match field.data_type() {
+            DataType::UInt64 => field.clone().with_data_type(DataType::Int64),
+            _ => with_children(field, children(field).iter().map(|child| signed(child)).collect()),
+        }
+    }
+    let named = with_names(&table.schema);
+    let columns = named.fields().iter().zip(table.schema.fields());
+    columns.map(|(named, own)| if is_count(own) { signed(named) } else { Field::clone(named) }).collect()
+}
+
 /// True if both are a ROW, both an ARRAY, or both a MAP.
 pub fn are_nested_alike(one: &Field, other: &Field) -> bool {
     std::mem::discriminant(one.data_type()) == std::mem::discriminant(other.data_type())
@@ -56,6 +71,7 @@ pub fn holds(declared: &Field, stored: &Field) -> bool {
         (from, to) if is_variant(from) => is_encoded(to) || *to == T::Utf8,
         (T::Utf8, T::FixedSizeBinary(_)) => stored.metadata().contains_key(UUID),
         (T::Decimal128(_, from), T::Decimal128(_, to)) => from <= to,
+        (T::UInt64, T::Decimal128(20.., 0)) => true,
         (T::Timestamp(..), T::Timestamp(..)) | (T::Float32, T::Float64) | (T::Binary, T::FixedSizeBinary(_)) => true,
         (from, to) => from == to || (from.is_integer() && to.is_integer()),
     }

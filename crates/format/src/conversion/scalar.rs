@@ -50,6 +50,8 @@ impl ScalarConversion {
             (from, to) if from == to => Method::Cast,
             (T::Dictionary(_, values), T::Utf8 | T::Binary) if values.is_string() => Method::Cast,
             (from, to) if from.is_integer() && (to.is_integer() || to.is_decimal()) => Method::Cast,
+            // Lakes and databases store an unsigned BIGINT as such a DECIMAL.
+            (T::Decimal128(_, 0), to) if to.is_integer() => Method::Cast,
             (from, T::Float32 | T::Float64) if from.is_integer() => Method::Reversible,
             (T::Float16, T::Float32) | (T::Float16 | T::Float32, T::Float64) => Method::Cast,
             (from, T::Decimal128(..)) if from.is_decimal() => Method::Cast,

@@ -105,9 +105,13 @@ impl Session<'_> {
         }
         let place = |key: &usize| columns.iter().position(|c| matches!(c, ColumnDef::Physical(of) if of == key));
         let key = primary_key.iter().filter_map(place).collect();
+        let mut declared = with_distinct_names(declared);
+        if table.query.is_some() {
+            connector::counts::mark_counts(&mut declared, self.definitions.values().map(Rc::as_ref));
+        }
         let definition = connector::Table {
             name: name.clone(),
-            schema: Arc::new(Schema::new(with_distinct_names(declared))),
+            schema: Arc::new(Schema::new(declared)),
             metadata,
             primary_key,
             key_trusted: table.key_trusted,

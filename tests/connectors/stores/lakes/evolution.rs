@@ -1,6 +1,7 @@
 //! Tables whose columns and partitions are changed by a declaration or by another engine, and tables that are rolled back.
 
 use super::*;
+use crate::outgrown::Outgrown;
 use crate::support::iceberg::catalog;
 use serde_json::{Value, json};
 use std::fs;
@@ -68,6 +69,63 @@ fn a_delta_table_follows_its_declaration() {
     );
     assert_eq!(table.files_like("shop=*/*.parquet").len(), 2);
     assert_eq!(actions(&table, "protocol").pop().unwrap()["readerFeatures"], json!(["columnMapping"]));
+}
+
+#[test]
+fn an_unsigned_bigint_is_a_decimal_unless_the_table_has_a_long() {
+    const COLUMNS: &str = "(id BIGINT UNSIGNED, hashes ARRAY<BIGINT UNSIGNED>, PRIMARY KEY (id) NOT ENFORCED)";
+    const LARGEST: &str = "(18446744073709551615, ARRAY[18446744073709551615])";
+    let [new, old] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let tables = |folder| [in_directory(server::local(folder)), server::local(folder).delta()];
+    for table in tables(&new) {
+        insert(&table, &format!("{COLUMNS} PARTITIONED BY (id)"), "(1, NULL)").unwrap();
+        // A reader that was written for a table with `long` still works.
+        assert_eq!(query("(id BIGINT)", &table, "SELECT id FROM t"), [r#"{"id":1}"#]);
+        insert(&table, COLUMNS, LARGEST).unwrap();
+        for columns in ["", COLUMNS] {
+            let rows = query(columns, &table, "SELECT * FROM t WHERE id > 1");
+            assert_eq!(rows, [r#"{"id":18446744073709551615,"hashes":[18446744073709551615]}"#]);
+        }
+    }
+    for table in tables(&old) {
+        insert(&table, &COLUMNS.replace(" UNSIGNED", ""), "(1, NULL)").unwrap();
+        insert(&table, COLUMNS, "(2, ARRAY[3])").unwrap();
+        let log = insert(&table, COLUMNS, LARGEST).unwrap_err();
+        assert!(log.contains("does not fit BIGINT") && log.contains("write to a new table"), "{log}");
+    }
+}
+
+#[test]
+fn a_count_that_a_query_computes_stays_a_long() {
+    let folder = tempfile::tempdir().unwrap();
+    for (own, expected) in [("BIGINT", "long"), ("BIGINT UNSIGNED", "decimal(20,0)")] {
+        let table = server::local(&folder).delta();
+        let sql = format!(
+            "CREATE TABLE s (i {own}) WITH ('connector' = 'file', 'path' = 'in.csv', 'format' = 'csv');
+             CREATE TABLE t WITH ({}) AS SELECT cardinality(ARRAY[i]) AS n FROM s;",
+            table.sql()
+        );
+        fs::write(folder.path().join("in.csv"), "1\n").unwrap();
+        succeed(&mut highwater("run", &sql, folder.path()));
+        let schema: Value =
+            serde_json::from_str(actions(&table, "metaData")[0]["schemaString"].as_str().unwrap()).unwrap();
+        assert_eq!(schema["fields"][0]["type"], expected);
+    }
+}
+
+#[test]
+fn the_advice_for_a_value_that_outgrows_its_inferred_type_keeps_it() {
+    let lake = tempfile::tempdir().unwrap();
+    for table in [in_directory(server::local(&lake)), server::local(&lake).delta()] {
+        // Each row gets a file of its own.
+        let count = || table.files_like("part-*.parquet").len();
+        let options = table.with("sink.rolling.interval", "0 s").sql();
+        Outgrown::new(&options, ["2", "2.5"], "DOUBLE", &count).write_to_a_new_column();
+        assert_eq!(
+            query("", &table, "SELECT * FROM t"),
+            [r#"{"id":1,"v":2,"v2":null}"#, r#"{"id":2,"v":null,"v2":2.5}"#]
+        );
+    }
 }
 
 #[test]
