@@ -176,9 +176,10 @@ fn recomputing_moves_keys_to_their_new_topics() {
     let topics = Topics::new();
     let folder = folder_with("");
     std::fs::write(folder.path().join("in.csv"), "1,1\n2,7\n3,5\n3,20\n").unwrap();
-    for (limit, flags, expected) in
-        [("< 10", "--workers 2", ["a 1 1", "a 2 7", "b 3 25"]), ("< 5", "--workers 2 --recompute", ["a 1 1", "b 2 7", "b 3 25"])]
-    {
+    for (limit, flags, expected) in [
+        ("< 10", "--workers 2", ["a 1 1", "a 2 7", "b 3 25"]),
+        ("< 5", "--workers 2 --recompute", ["a 1 1", "b 2 7", "b 3 25"]),
+    ] {
         let text = routing(&topics, "in.csv", "id", &BY_SIZE.replace("< 10", limit))
             .replace("'tick' = '1 rows'", "'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '100 ms'")
             .replace("'csv'", "'csv', 'scan.follow' = 'true'");
@@ -238,7 +239,8 @@ fn a_dead_letter_has_its_schema_id_only_once() {
     execute(&format!("{} INSERT INTO a SELECT '{{', {headers};", raw("a")));
 
     let registry = Web::start(|_| (200, r#"{"schemaType": "JSON", "schema": "{}"}"#.into()));
-    let options = format!("'format' = 'json', 'schema.registry.url' = '{}', 'on_error' = 'dead_letter(dead)'", registry.address);
+    let options =
+        format!("'format' = 'json', 'schema.registry.url' = '{}', 'on_error' = 'dead_letter(dead)'", registry.address);
     assert_eq!(query(&(raw("dead") + &topics.declare("t", "n BIGINT", "a", &options)), "SELECT n FROM t").len(), 0);
     let select = "SELECT CAST(octet_length(record) AS BIGINT) AS size, array_to_string(map_keys(headers), ',') AS names FROM dead";
     assert_eq!(query(&raw("dead"), select), ["6 trace"]);
