@@ -70,7 +70,8 @@ impl Partition {
             };
             let kind = schema.field(index).data_type();
             let plain = matches!(kind, DataType::Utf8 | DataType::Boolean | DataType::Date32 | DataType::Timestamp(..));
-            if !plain && !kind.is_integer() {
+            // A Delta table stores an unsigned BIGINT as this DECIMAL.
+            if !plain && !kind.is_integer() && *kind != DataType::Decimal128(20, 0) {
                 return Err(Error::invalid(format!(
                     "column '{name}' of type {} cannot be a partition column",
                     type_name(kind)
