@@ -131,21 +131,27 @@ fn the_snapshots_of_a_transaction_are_one_commit() {
     let commits = [inserts(0..1), vec![(0, None)], inserts(1..2), inserts(2..3), inserts(3..4)];
     run.commit(&commits[0]);
     let start = Follower::start(table.followed(true), COLUMNS);
-    commits[1..].iter().for_each(|changes| run.commit(changes));
+    for changes in &commits[1..] {
+        // Maintenance would add snapshots of its own.
+        let prepared = run.prepare(&[changes.as_slice()]);
+        run.committer.commit(&prepared).unwrap();
+    }
     let path = table.folder().join(format!("metadata/v{}.metadata.json", table.files_like("v*.metadata.json").len()));
     let written: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    // The writer has taken the table over with an empty snapshot.
+    let first = written["snapshots"].as_array().unwrap().len() - commits.len();
 
     // The arguments and the result are numbers of snapshots. A snapshot's number is also its time.
     let states = |is_java: bool, branch: &str, logged: &[usize], versions: &[usize]| {
         let mut metadata = written.clone();
-        for (number, snapshot) in metadata["snapshots"].as_array_mut().unwrap().iter_mut().enumerate() {
+        for (number, snapshot) in metadata["snapshots"].as_array_mut().unwrap()[first..].iter_mut().enumerate() {
             snapshot["timestamp-ms"] = json!(number);
             snapshot["summary"] = json!({"operation": snapshot["summary"]["operation"]});
             if is_java {
                 snapshot["summary"]["iceberg-version"] = json!("Apache Iceberg 1.9.0");
             }
         }
-        let entry = |number: &usize| json!({"snapshot-id": written["snapshots"][*number]["snapshot-id"], "timestamp-ms": number});
+        let entry = |number: &usize| json!({"snapshot-id": written["snapshots"][first + *number]["snapshot-id"], "timestamp-ms": number});
         metadata["snapshot-log"] = logged.iter().map(entry).collect();
         metadata["metadata-log"] = versions.iter().map(|time| json!({"timestamp-ms": time})).collect();
         metadata["refs"][branch] = written["refs"]["main"].clone();
