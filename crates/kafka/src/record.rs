@@ -39,6 +39,7 @@ use highwater_format::bad_records::Readable;
 use highwater_format::change::event::event_column;
 use highwater_format::change::from_weighted_rows;
 use highwater_format::debezium::event_encoder::EventEncoder;
+use highwater_format::debezium::mongodb::complete_delete;
 use highwater_format::declared::{column_called, same_name};
 use highwater_format::schemas::Registry;
 use highwater_format::{BadRecord, Decode, Encode, Format, MessageSplitter, encode_unless_deleted};
@@ -364,6 +365,8 @@ impl Layout {
             split_message: self.value.format.message_splitter(),
             id_headers: self.id_headers,
             of_changes,
+            completes_deletes: matches!(self.value.format, Format::DebeziumJson(_))
+                && self.primary.iter().any(|column| self.table.field(*column).name() == "_id"),
             has_dead_letters: self.has_dead_letters,
             gives,
             primary,
@@ -492,6 +495,8 @@ pub(crate) struct RowReader {
     split_message: MessageSplitter,
     id_headers: IdHeaders,
     of_changes: ChangeMetadata,
+    /// True if the records may be events of MongoDB, whose deletes have the id only in their key.
+    completes_deletes: bool,
     has_dead_letters: bool,
     gives: Gives,
     /// Indexes of the PRIMARY KEY's columns in `schema`.
@@ -505,6 +510,7 @@ pub(crate) struct RecordBuffer {
     decodes_all_keys: bool,
     split_message: MessageSplitter,
     id_headers: IdHeaders,
+    completes_deletes: bool,
     metadata: Vec<metadata::Column>,
     replay: Option<ReplayMetadata>,
     samples: Vec<(usize, Vec<u8>)>,
@@ -538,6 +544,8 @@ impl RecordBuffer {
         if self.samples.len() < self.samples_max && value.is_some() {
             self.samples.extend(key().map(|key| (self.values.len(), key.into_owned())));
         }
+        let completed = value.filter(|_| self.completes_deletes).and_then(|event| complete_delete(event, record.key()?));
+        let value = completed.as_deref().or(value);
         self.values.append_option(value.map(|value| with_prefix(value, record, self.id_headers.value)));
         if let Some(keys) = &mut self.keys {
             keys.append_option((self.decodes_all_keys || value.is_none()).then(key).flatten());
@@ -612,6 +620,7 @@ impl RowReader {
             decodes_all_keys: self.decodes_all_keys,
             split_message: self.split_message,
             id_headers: self.id_headers,
+            completes_deletes: self.completes_deletes,
             metadata: self.kinds.iter().map(|kind| metadata::Column::new(kind, topic, partition)).collect(),
             replay: self.has_dead_letters.then(|| ReplayMetadata::new(topic, partition, self.id_headers.value)),
             samples: Vec::new(),

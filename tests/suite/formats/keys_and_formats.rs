@@ -206,7 +206,8 @@ fn the_documents_in_the_events_of_mongodb_are_rows() {
     let rows_after = |columns: &str, last: &str| {
         let events =
             [event("r", None, Some(document("a1", 1))), event("c", None, Some(document("b2", 2))), last.into()];
-        let records: Vec<Record> = events.iter().map(|event| (b"{}".as_slice(), event.as_str())).collect();
+        let key = br#"{"id": "{\"$oid\" : \"a1\"}"}"#;
+        let records: Vec<Record> = events.iter().map(|event| (key.as_slice(), event.as_str())).collect();
         let options = format!("{}, 'format' = 'debezium-json'", topic(&broker, &records));
         read(columns, &options, "concat_ws(' ', _id, CAST(n AS STRING), friends[1].id, CAST(seen AS STRING))")
     };
@@ -221,11 +222,12 @@ fn the_documents_in_the_events_of_mongodb_are_rows() {
     );
     assert_eq!(rows_after(&keyed, &enveloped), second);
     assert_eq!(rows_after(COLUMNS, &delete), second);
+    assert_eq!(rows_after(&keyed, &event("d", None, None)), second);
 
     for (columns, last, advice) in [
         (COLUMNS, update, "declare PRIMARY KEY (_id)"),
         (keyed.as_str(), event("u", None, None), "capture.mode to change_streams_update_full"),
-        (keyed.as_str(), event("d", None, None), "change_streams_update_full_with_pre_image"),
+        (COLUMNS, event("d", None, None), "change_streams_update_full_with_pre_image"),
         (keyed.as_str(), event("c", None, Some(r#"{"_id": "#.into())), "after is a string that has no document"),
     ] {
         let said = rows_after(columns, &last);
