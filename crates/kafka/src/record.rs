@@ -544,7 +544,8 @@ impl RecordBuffer {
         if self.samples.len() < self.samples_max && value.is_some() {
             self.samples.extend(key().map(|key| (self.values.len(), key.into_owned())));
         }
-        let completed = value.filter(|_| self.completes_deletes).and_then(|event| complete_delete(event, record.key()?));
+        let completed =
+            value.filter(|_| self.completes_deletes).and_then(|event| complete_delete(event, record.key()?));
         let value = completed.as_deref().or(value);
         self.values.append_option(value.map(|value| with_prefix(value, record, self.id_headers.value)));
         if let Some(keys) = &mut self.keys {
