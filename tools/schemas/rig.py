@@ -39,8 +39,8 @@ class Rig(unittest.TestCase):
         self.addCleanup(broker.kill)
         self.addCleanup(self.kill)
         self.brokers: str = self.wait_for(lambda: re.findall(r"127\.0\.0\.1:[1-9]\d*", self.log("broker.log"))[0])
-        self.producer = Producer({"bootstrap.servers": self.brokers})
-        self.admin = AdminClient({"bootstrap.servers": self.brokers})
+        self.producer = Producer({"bootstrap.servers": self.brokers, "log_level": 0})
+        self.admin = AdminClient({"bootstrap.servers": self.brokers, "log_level": 0})
 
     def spawn(self, log: str, *arguments: str) -> subprocess.Popen[bytes]:
         with (self.folder / log).open("ab") as output:

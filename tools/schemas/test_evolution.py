@@ -32,6 +32,18 @@ def cell(row, own):
     return comparable(values[0]) if values else None
 
 
+def with_zeros(resolved, fields, written, written_fields):
+    """Protobuf does not send a zero, so its library takes one for unset once the field is optional. The writer's version knows better."""
+    before = {own.number: own for own in written_fields}
+    for own in (own for own in fields if own.number in before):
+        value = written.get(before[own.number].name)
+        if own.fields:
+            with_zeros(resolved[own.name], own.fields, value, before[own.number].fields)
+        elif resolved.get(own.name) is None and not value:
+            resolved[own.name] = value
+    return resolved
+
+
 class Evolution(Rig):
     def evolve(self, form):
         print(f"HIGHWATER_SEED={SEED}")
@@ -88,10 +100,11 @@ class Evolution(Rig):
             newest = codecs[table][-1]
             for row in self.read(target, table):
                 codec, record = written[table][row["id"]]
-                place = f"{target} {table}: {row}"
+                place = f"{target} {table}: {row}, written as {codec.read(record, codec)}"
                 self.compare(row, codec.read(record, codec), codec.version, cell, place)
                 if row["id"] > first_resolved:
-                    self.compare(row, newest.read(record, codec), newest.version, lambda row, own: comparable(row.get(own.name)), place)
+                    resolved = with_zeros(newest.read(record, codec), newest.version, codec.read(record, codec), codec.version)
+                    self.compare(row, resolved, newest.version, lambda row, own: comparable(row.get(own.name)), place)
 
     def compare(self, row, expected, fields, read, place):
         for own in fields:

@@ -64,14 +64,15 @@ class Mirrors(Rig):
         self.expect("garbled", [first, {"n": 2, "_offset": 1}], POSTGRES)
 
         self.stop()
-        self.start(self.mirrors(f"{options}, 'on_error' = 'skip', 'table-name' = '*; !good'", POSTGRES))
+        tolerant = "SET 'expression_errors' = 'bad_record';"
+        self.start(tolerant + self.mirrors(f"{options}, 'on_error' = 'skip', 'table-name' = '*; !good'", POSTGRES))
         self.expect("garbled", [first, {"n": 2, "_offset": 1}, {"n": 3, "_offset": 3}], POSTGRES)
         self.expect("mistyped", [first, {"n": 3, "_offset": 2}], POSTGRES)
         self.expect("refused", [first, {"n": 3, "_offset": 2}], POSTGRES)
 
         self.produce("good", (None, {"n": 3}))
         self.stop()
-        self.start(self.mirrors(f"{options}, 'on_error' = 'skip'", POSTGRES))
+        self.start(tolerant + self.mirrors(f"{options}, 'on_error' = 'skip'", POSTGRES))
         self.expect("good", [first, {"n": 2, "_offset": 1}, {"n": 3, "_offset": 2}], POSTGRES)
 
     def test_a_column_that_would_lose_digits_waits_to_become_a_text(self):

@@ -49,7 +49,7 @@ use highwater_format::bad_records::OnBad;
 use highwater_format::declared::column_called;
 use reqwest::header::{self, CONTENT_ENCODING};
 use reqwest::redirect::Policy;
-use reqwest::{Response, StatusCode, Url};
+use reqwest::{ClientBuilder, Response, StatusCode, Url};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
@@ -315,12 +315,18 @@ impl Lookup for HttpLookup {
         let parts = resolved(&service.parts)?;
         let runtime = local_runtime()?;
         let client = service.authorities.client()?.default_headers(headers::resolve(&service.headers)?);
-        let client = client.redirect(redirects(&service.headers)).timeout(service.timeout).build();
+        let built = |client: ClientBuilder| {
+            client.timeout(service.timeout).build().map_err(|error| Error::unavailable(describe(&error)))
+        };
+        // A client drops only `Authorization` on the way to another origin, so other headers need a second one.
+        let has_own_headers = service.headers.iter().any(|(name, _)| *name != header::AUTHORIZATION);
+        let redirects = if has_own_headers { within_origin() } else { Policy::default() };
         Ok(Box::new(HttpClient {
             parts,
             reader: service.reader()?,
             runtime,
-            client: client.map_err(|error| Error::unavailable(describe(&error)))?,
+            client: built(client.redirect(redirects))?,
+            without_headers: has_own_headers.then(|| built(service.authorities.client()?)).transpose()?,
             clock: Arc::clone(&context.clock),
             service,
         }))
@@ -351,6 +357,8 @@ struct HttpClient {
     reader: AnswerReader,
     runtime: tokio::runtime::Runtime,
     client: reqwest::Client,
+    /// Follows the redirects to other origins, at which `client` stops.
+    without_headers: Option<reqwest::Client>,
     clock: Arc<dyn Clock>,
 }
 
@@ -430,8 +438,11 @@ impl HttpClient {
     /// Sends the request once.
     fn send(&self, url: Url) -> std::result::Result<Answer, Failure> {
         self.runtime.block_on(async {
-            let response = self.client.get(url).send().await;
-            let response = response.map_err(|error| self.service.authorities.failure(error))?;
+            let failure = |error| self.service.authorities.failure(error);
+            let mut response = self.client.get(url).send().await.map_err(failure)?;
+            if let (Some(client), Some(next)) = (&self.without_headers, redirect_of(&response)) {
+                response = client.get(next).send().await.map_err(failure)?;
+            }
             let status = response.status();
             let passes = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
             let unexpected = || Error::invalid(format!("the service answered with status {status}"));
@@ -447,10 +458,6 @@ impl HttpClient {
                 }
                 StatusCode::BAD_REQUEST | StatusCode::URI_TOO_LONG | StatusCode::UNPROCESSABLE_ENTITY => {
                     Ok(Answer::Bad(unexpected().help(format!("look at 'url'; {TOLERATE}"))))
-                }
-                _ if status.is_redirection() => {
-                    let help = "write the final address as 'url': headers are not sent on to another host or port";
-                    Err(unexpected().help(help).external().into())
                 }
                 _ => Err(unexpected().help("look at 'url'").external().into()),
             }
@@ -488,11 +495,14 @@ fn lookup_headers(options: &Options) -> Result<Vec<Header>> {
     all.into_iter().map(Ok).chain(headers::read(options, &LOOKUP_HEADER, &[])).collect()
 }
 
-/// Follows redirects. The client drops only `Authorization` on the way to another origin, so other `headers` must not go there.
-fn redirects(headers: &[Header]) -> Policy {
-    if headers.iter().all(|(name, _)| *name == header::AUTHORIZATION) {
-        return Policy::default();
-    }
+/// The address that `response` redirects to, if any.
+fn redirect_of(response: &Response) -> Option<Url> {
+    let location = response.headers().get(header::LOCATION).filter(|_| response.status().is_redirection())?;
+    response.url().join(location.to_str().ok()?).ok()
+}
+
+/// Follows only redirects to the same scheme, host and port.
+fn within_origin() -> Policy {
     Policy::custom(|attempt| {
         let is_same_origin = attempt.previous().iter().all(|url| url.origin() == attempt.url().origin());
         if is_same_origin { Policy::default().redirect(attempt) } else { attempt.stop() }

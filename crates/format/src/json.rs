@@ -65,6 +65,11 @@ impl Default for Settings {
     }
 }
 
+/// The end of the reason for a value that does not fit its inferred column.
+#[doc(hidden)]
+pub const NOT_IN_SAMPLE: &str =
+    " (the sample had no such value: raise the setting 'inference_sample', or declare the columns)";
+
 /// Decodes JSON objects into rows.
 pub struct JsonDecoder {
     /// The columns that are read.
@@ -141,9 +146,7 @@ impl JsonDecoder {
         if let Some(mismatch) = first {
             let mut reason = explain(&mismatch);
             if self.parts.iter().any(|part| part.is_inferred && mismatch.path.first() == Some(&part.name)) {
-                reason.push_str(
-                    " (the sample had no such value: raise the setting 'inference_sample', or declare the columns)",
-                );
+                reason.push_str(NOT_IN_SAMPLE);
             }
             return Err(BadRecord { index: range.start + mismatch.row, reason });
         }

@@ -329,11 +329,10 @@ fn headers_are_sent_only_to_the_origin_of_the_url() {
     for prefix in ["http.source.lookup.header", "http.sink.header"] {
         let table = sizes(&url, &format!(", '{prefix}.X-Tenant' = '${{file:{}}}'", secret.path().display()));
         assert_eq!(outcome(&words(&["near"]), &table).unwrap(), [row!("near".to_owned(), 1_i64, 4_i64)]);
-        assert!(outcome(&words(&["away"]), &table).unwrap_err().1.contains("307"));
+        assert_eq!(outcome(&words(&["away"]), &table).unwrap(), [row!("away".to_owned(), 1_i64, 4_i64)]);
     }
     assert_eq!(web.headers("x-tenant"), vec![Some("hush".to_owned()); 6]);
-    assert_eq!(other.take_asked().len(), 0);
-    assert_eq!(outcome(&words(&["away"]), &sizes(&url, "")).unwrap(), [row!("away".to_owned(), 1_i64, 4_i64)]);
+    assert_eq!(other.headers("x-tenant"), [None, None]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Watermark};
 use highwater_format::bad_records::{DecodedRows, OnBad, Readable, decode_with_policy};
+use highwater_format::json::NOT_IN_SAMPLE;
 use highwater_format::{BadRecord, new_fields};
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -28,6 +29,9 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// Time that a cluster may take to elect another leader, and the consumer to find it.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Replaces [`NOT_IN_SAMPLE`] in a mirror, which declares no columns.
+const MIXED_TYPES: &str = " (to copy values of several types, list the field in 'text-columns')";
 
 const GROWTH_ADVICE: &str =
     "declare the columns with wider types; in a pipeline with a 'checkpoint_store', inferred ones grow by themselves";
@@ -183,7 +187,8 @@ impl KafkaSplit {
     }
 
     fn error_of(&self, bad: &BadRecord) -> Error {
-        Error::data(bad.reason.clone()).within(self.origin_of(bad.index).place).at_position(self.position_of(bad.index))
+        let reason = if self.is_mirrored { bad.reason.replace(NOT_IN_SAMPLE, MIXED_TYPES) } else { bad.reason.clone() };
+        Error::data(reason).within(self.origin_of(bad.index).place).at_position(self.position_of(bad.index))
     }
 
     /// The offset of a record of the last batch, by its index.

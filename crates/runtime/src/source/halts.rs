@@ -20,7 +20,7 @@ use tracing::info;
 /// The time for which the other splits go on, so that one restart serves all tables that are about to grow.
 const GATHERING_TIME: Duration = Duration::from_secs(1);
 
-const REFUSAL_ADVICE: &str = "correct the copy, or set 'on_error' after FROM to skip such rows or to keep them as dead letters; then start again";
+const REFUSAL_ADVICE: &str = "correct the copy, or SET 'expression_errors' = 'bad_record' and give FROM an 'on_error' for such rows; then start again";
 
 /// Returns `error`, with which `split` of `step` has failed, unless the split is to halt.
 pub(super) fn halt(

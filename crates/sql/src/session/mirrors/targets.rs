@@ -4,6 +4,7 @@
 
 use super::patterns::TablePatterns;
 use super::placeholders::segments;
+use super::topics::is_of_topics;
 use super::{Expanded, Mirror, NAME_ADVICE, OptionTexts, PROGRESS_TABLE, TABLE_NAME, text_of};
 use highwater_connector::CONNECTOR;
 use highwater_connector::catalog::{CatalogTable, DescribedTable};
@@ -171,7 +172,7 @@ impl Mirror<'_> {
 
     /// Refuses a copy that would be copied in its turn.
     pub(super) fn check_copy_is_not_read(&self, table: &CatalogTable, patterns: &TablePatterns) -> Result<()> {
-        if text_of(&self.from, "url") != text_of(&self.into, "url") {
+        if is_of_topics(&self.from) || text_of(&self.from, "url") != text_of(&self.into, "url") {
             return Ok(());
         }
         let parts = self.target_parts(&self.with_names(table)?);
