@@ -22,7 +22,7 @@ check_types wagtail "${without_libraries[@]}" tools/wagtail
 check_types drill "${without_libraries[@]}" tools/drill
 check_types trust tools/trust
 check_types clouds tools/clouds/{databases,glue,main,registry,services}.py
-check_types schemas "${without_libraries[@]}" tools/schemas/{formats,main,rig,versions}.py
+check_types schemas "${without_libraries[@]}" tools/schemas/{formats,main,many_topics,rig,versions}.py
 check_types everyday benches/everyday
 MYPYPATH=benches/everyday check_types topics "${without_libraries[@]}" benches/topics
 MYPYPATH=benches/everyday check_types threads "${without_libraries[@]}" benches/threads

@@ -6,6 +6,8 @@ HIGHWATER_SEED and HIGHWATER_STEPS choose the evolutions.
     rig.py        a broker, a pipeline, and the readers of its copies
     versions.py   random compatible changes of a schema
     formats.py    a version in Avro, Protobuf and JSON Schema, for Confluent's serializers
+
+The TEST many_topics is a measurement, and runs only if it is named.
 """
 
 import sys

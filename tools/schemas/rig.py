@@ -75,8 +75,8 @@ class Rig(unittest.TestCase):
             f"CREATE MIRROR {name} FROM ({self.kafka(options)}) INTO ('connector' = '{name}', {into[name]});" for name in targets
         )
 
-    def start(self, definition: str, *flags: str) -> None:
-        settings = f"SET 'pipeline.name' = '{self.name}'; SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '300 ms';"
+    def start(self, definition: str, *flags: str, interval: str = "300 ms") -> None:
+        settings = f"SET 'pipeline.name' = '{self.name}'; SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '{interval}';"
         (self.folder / "p.sql").write_text(settings + definition)
         self.pipeline = self.spawn("run.log", "run", "p.sql", *flags)
 
