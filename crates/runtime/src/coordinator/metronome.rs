@@ -42,7 +42,7 @@ const TICKS_MAX: u32 = 30;
 /// Interval at which a tick that waits for a commit looks for a stall. The sources wake it when they are there.
 const CUT_POLL: Duration = Duration::from_millis(10);
 
-/// The length of an epoch for each table that reads a log. Idle tables take part in every epoch, and this bounds their share of the CPU.
+/// The length of an epoch for each table that reads a log or a mirrored topic. Idle tables take part in every epoch, and this bounds their share of the CPU.
 /// A checkpoint that is due shortens the epoch, at most to 1/[`EARLY`].
 const TICK_PER_TABLE: Duration = Duration::from_millis(1);
 
@@ -101,6 +101,8 @@ pub(super) enum Next {
 pub(super) struct Metronome {
     local: Local,
     coordinator: Rc<Coordinator>,
+    /// The number of sources that are the topics of mirrors.
+    mirrored_topics: usize,
     /// The epoch in which the sources are reading.
     epoch: Epoch,
     /// The orders to send, each at its epoch.
@@ -133,6 +135,11 @@ impl Metronome {
         Ok(Metronome {
             local: local.clone(),
             coordinator: Rc::clone(coordinator),
+            mirrored_topics: local
+                .plan
+                .sources()
+                .filter(|(_, step)| local.plan.is_of_topic_mirror(&step.table))
+                .count(),
             epoch: local.first_epoch(),
             orders: Vec::new(),
             has_advanced: false,
@@ -291,7 +298,7 @@ impl Metronome {
     fn tick_if_due(&mut self, every: Duration) -> Duration {
         let Metronome { local, coordinator, epoch, .. } = &*self;
         let logs = &coordinator.sources.logs;
-        let of_tables = TICK_PER_TABLE * logs.tables() as u32;
+        let of_tables = TICK_PER_TABLE * (logs.tables() + self.mirrored_topics) as u32;
         let has_many_tables = of_tables > every;
         let every = every.max(of_tables / EARLY);
         let tick = of_tables.min(self.schedule.due_at(coordinator).saturating_sub(self.ticked_at)).max(every);

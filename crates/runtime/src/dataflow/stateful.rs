@@ -94,9 +94,11 @@ impl<'scope> Dataflow<'scope, '_> {
 
         // staged records belong to the epoch of the checkpoint that stores them, also where their own sources have ended before it
         let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
-        let never_ends = |source: &StepId| {
-            let is_bounded = matches!(&self.plan.steps[*source].action, Action::Source(step) if step.source.bounded());
-            self.shared.sources.logs.number_of(*source).is_some() && !is_bounded
+        let never_ends = |source: &StepId| match &self.plan.steps[*source].action {
+            Action::Source(step) if !step.source.bounded() => {
+                self.shared.sources.logs.number_of(*source).is_some() || self.plan.is_of_topic_mirror(&step.table)
+            }
+            _ => false,
         };
         let mut sources = self.plan.watermark_sources(id);
         if is_sink && !sources.iter().any(never_ends) {
