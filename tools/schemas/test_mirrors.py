@@ -1,5 +1,7 @@
 """Mirrors of topics with JSON that has no schema."""
 
+import re
+
 from rig import Rig
 
 POSTGRES = ("postgres",)
@@ -11,7 +13,7 @@ class Mirrors(Rig):
         self.wait_for(lambda: self.assertIn("no topic matches", self.log()))
         self.create("shop-orders")
         rows = [{"id": 1, "price": 10, "coupon": None, "to": {"floor": 2}}]
-        self.produce("shop-orders", (None, rows[0]))
+        self.produce("shop-orders", (None, rows[0]), (b"a tombstone", None))
         self.expect("shop-orders", rows)
 
         rows += [{"id": 2, "price": 19.99, "coupon": 5, "to": {"floor": 2.5, "city": "Ulm"}}, {"id": 3, "tags": ["a"]}]
@@ -74,6 +76,16 @@ class Mirrors(Rig):
         self.stop()
         self.start(tolerant + self.mirrors(f"{options}, 'on_error' = 'skip'", POSTGRES))
         self.expect("good", [first, {"n": 2, "_offset": 1}, {"n": 3, "_offset": 2}], POSTGRES)
+
+    def test_the_advised_skip_of_a_record_lets_its_topic_go_on(self):
+        self.create("t")
+        self.produce("t", (None, {"n": 1}), (None, {"n": 2}), (None, b"{"), (None, {"n": 3}))
+        definition = self.mirrors("'topic' = 't', 'format' = 'json'", POSTGRES)
+        self.start(definition)
+        record = self.wait_for(lambda: re.findall(r"--skip-record ([^`]+)`", self.log())[0])
+        self.stop()
+        self.start(definition, "--skip-record", record)
+        self.expect("t", [{"n": 1}, {"n": 2}, {"n": 3}], POSTGRES)
 
     def test_a_column_that_would_lose_digits_waits_to_become_a_text(self):
         self.create("ids")

@@ -612,6 +612,11 @@ impl RowReader {
         &self.schema
     }
 
+    /// True if records are appended without their keys, so that a tombstone says nothing.
+    pub(crate) fn has_blank_tombstones(&self) -> bool {
+        self.gives == Gives::Rows && !self.kinds.contains(&"key")
+    }
+
     /// An empty buffer for one partition, with capacity for `rows` records of about `bytes` in all.
     pub(crate) fn gather(&self, topic: &str, partition: i32, rows: usize, bytes: usize) -> RecordBuffer {
         let rows = rows.min(BATCH_ROWS);

@@ -9,12 +9,14 @@ use crate::avro::schema::Types;
 use crate::schemas::glue::Translator;
 use crate::schemas::{Language, RegisteredSchema, Registry, frame, split_guid, split_schema_id};
 use crate::{avro, json, protobuf};
-use arrow::datatypes::Fields;
+use arrow::datatypes::{DataType, Field, Fields};
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+const VARIABLE_SCALE_DECIMAL: &str = "VariableScaleDecimal";
 
 /// The column of a key that has no fields.
 pub const KEY_COLUMN: &str = "_key";
@@ -33,12 +35,31 @@ fn written_type(schema: &RegisteredSchema, body: &[u8]) -> Result<(String, Field
         Language::Avro => {
             let text = self_contained(schema)?;
             let name = Types::parse(&text).ok().and_then(|types| types.record_name().map(str::to_owned));
-            Ok((name.unwrap_or_default(), avro::inference::columns_of(&text, is_avro_change(&text), true)?))
+            let is_change = is_avro_change(&text);
+            let columns = avro::inference::columns_of(&text, is_change, true)?;
+            let columns = if is_change && text.contains(VARIABLE_SCALE_DECIMAL) {
+                with_variable_decimals(&columns)
+            } else {
+                columns
+            };
+            Ok((name.unwrap_or_default(), columns))
         }
         Language::Protobuf => protobuf::inference::written_message(schema, body),
         Language::Json => Ok((String::new(), json::schema::columns_of(schema)?)),
         Language::Other => Err(Error::invalid("the schema is not in Avro, Protobuf or JSON Schema")),
     }
+}
+
+/// `columns` with a DECIMAL for each record in which Debezium sends a number without a fixed scale, as in `debezium-json`.
+fn with_variable_decimals(columns: &Fields) -> Fields {
+    let record =
+        [("scale", DataType::Int32), ("value", DataType::Binary)].map(|(name, kind)| Field::new(name, kind, true));
+    let record = DataType::Struct(record.into_iter().collect());
+    let retyped = |column: &Field| match *column.data_type() == record {
+        true => column.clone().with_data_type(DataType::Decimal128(38, 18)),
+        false => column.clone(),
+    };
+    columns.iter().map(|column| retyped(column)).collect()
 }
 
 /// The columns that `schema` has for records of the type `record`, or for its first type if that is empty.

@@ -45,6 +45,8 @@ pub(super) struct KafkaSplit {
     on_bad: OnBad,
     inferred: Option<Arc<InferredTable>>,
     is_mirrored: bool,
+    /// True in a mirror in which a tombstone would be a row of NULLs.
+    skips_tombstones: bool,
     /// True once it has failed for a reason that concerns no other topic.
     has_failed_alone: bool,
     /// The records of the last poll; kept only if bad records do not end the pipeline.
@@ -71,10 +73,12 @@ pub(super) struct KafkaSplit {
 
 impl KafkaSplit {
     pub(super) fn new(source: &KafkaSource, range: PartitionRange, feed: Feed, context: &Context) -> Result<Self> {
+        let reader = source.layout.clone().for_topic(&range.topic).reader(&source.columns)?;
         Ok(KafkaSplit {
             feed,
             watermark: Watermark::NONE,
-            reader: source.layout.clone().for_topic(&range.topic).reader(&source.columns)?,
+            skips_tombstones: source.is_mirrored && reader.has_blank_tombstones(),
+            reader,
             on_bad: source.on_bad,
             inferred: source.inferred.clone(),
             is_mirrored: source.is_mirrored,
@@ -156,6 +160,10 @@ impl KafkaSplit {
         }
         let mut decode = || decode_with_policy(Reading { reader: &mut self.reader, parts }, self.on_bad);
         let (decoded, has_new_fields) = if self.is_mirrored { new_fields::detect(decode) } else { (decode(), false) };
+        // The caller goes on after the record that it has isolated in order to skip it.
+        if let Some(bad) = decoded.as_ref().err().filter(|bad| Some(self.offsets[bad.index]) == self.isolated) {
+            return Err(self.error_of(bad));
+        }
         if let Some(inferred) = self.inferred.clone().filter(|_| self.is_mirrored || decoded.is_err()) {
             let bad = decoded.as_ref().map_or_else(std::slice::from_ref, |decoded| &decoded.bad);
             let indexes = Vec::from_iter(bad.iter().map(|bad| bad.index));
@@ -172,12 +180,13 @@ impl KafkaSplit {
         }
         let bad = match decoded {
             Ok(decoded) => return Ok(decoded),
+            Err(bad) if !self.is_mirrored => return Err(self.error_of(&bad)),
             Err(bad) => bad,
         };
         let offset = self.offsets[bad.index];
         let error = self.fail_alone(self.error_of(&bad), offset);
         let good = self.offsets.partition_point(|own| *own < offset);
-        if !self.is_mirrored || good == 0 {
+        if good == 0 {
             return Err(error);
         }
         self.offsets.truncate(good);
@@ -240,6 +249,10 @@ impl Split for KafkaSplit {
                 Some(QueueItem::Record(record)) if self.range.is_past_end(record.offset()) => {
                     self.position = record.offset();
                     break;
+                }
+                Some(QueueItem::Record(record)) if self.skips_tombstones && record.value().is_none() => {
+                    self.position = record.offset() + 1;
+                    continue;
                 }
                 Some(QueueItem::Record(record)) => {
                     bytes += record.value().map_or(0, <[u8]>::len);

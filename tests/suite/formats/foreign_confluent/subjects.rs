@@ -109,3 +109,15 @@ fn columns_are_inferred_over_all_topics_and_beside_metadata() {
         format!("WITH ({}, 'format' = 'json')", cluster.topic("t").replace("'topic' = 't'", "'topic-pattern' = 'u.*'"));
     assert_contains(&read(&none, "a"), "have no records");
 }
+
+#[test]
+fn debeziums_number_without_a_fixed_scale_is_a_decimal() {
+    let name = "io.debezium.data.VariableScaleDecimal";
+    let fields = json!([{ "name": "scale", "type": "int" }, { "name": "value", "type": "bytes" }]);
+    let number = json!({ "type": "record", "name": name, "fields": fields, "connect.name": name });
+    let row = json!({ "type": "record", "name": "Value", "fields": [{ "name": "total", "type": number }] });
+    let sides = json!([{ "name": "before", "type": ["null", row] }, { "name": "after", "type": ["null", "Value"] }, { "name": "op", "type": "string" }]);
+    let cluster =
+        cluster("AVRO", &[("t-value", &[record("Envelope", sides)])], &[("t", &["0000000001 00 02 06 043039 0263"])]);
+    assert_eq!(read(&table(&cluster, "", "debezium-avro"), "CAST(total AS DECIMAL(6, 3))"), "[12.345]");
+}

@@ -28,7 +28,7 @@ impl Analyzer<'_> {
         if self.0.splits.iter().any(|split| is_read(split) && (split.ended || has_backlog(split))) {
             return None;
         }
-        let split = behind().find(|split| split.silent >= UNREAD_SECONDS)?;
+        let split = behind().find(|split| split.silent >= UNREAD_SECONDS && !self.is_set_aside(split))?;
         let text = format!("{} is unreadable, and has given no rows for {}", self.place(split), seconds(split.silent));
         let cause = Cause::new(Reason::UnreadableSplit, text).since(self.ago(split.silent)).split(split);
         Some(cause.help(

@@ -2,6 +2,7 @@
 
 use super::{Analyzer, Cause, Detail, Reason};
 use highwater_connector::table_status::{TableState, TableStatus};
+use highwater_runtime::metrics::facts::SplitFacts;
 
 /// Number of tables that one cause names.
 const NAMES_MAX: usize = 20;
@@ -12,6 +13,13 @@ impl Analyzer<'_> {
         let mut tables = Vec::from_iter(&self.0.tables);
         tables.sort_by(|one, other| (one.state, &one.reason).cmp(&(other.state, &other.reason)));
         tables.chunk_by(|one, other| one.state == other.state && one.reason == other.reason).map(cause_of).collect()
+    }
+
+    /// True if `split` is a partition of a mirrored topic that is set aside, which is a cause of its own.
+    pub(super) fn is_set_aside(&self, split: &SplitFacts) -> bool {
+        let place = split.description.as_deref().unwrap_or_default();
+        let is_its_topic = |status: &TableStatus| place.starts_with(&format!("topic \"{}\"", status.table));
+        self.0.tables.iter().any(|status| status.state == TableState::SetAside && is_its_topic(status))
     }
 }
 
