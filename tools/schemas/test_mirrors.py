@@ -87,6 +87,15 @@ class Mirrors(Rig):
         self.start(definition, "--skip-record", record)
         self.expect("t", [{"n": 1}, {"n": 2}, {"n": 3}], POSTGRES)
 
+    def test_a_dead_letter_in_postgresql_quotes_a_nul_character(self):
+        self.create("t")
+        self.produce("t", (None, {"text": "a\0b"}), (None, {"text": "c"}))
+        place = f"'connector' = 'postgres', 'url' = '{self.postgres}', 'table-name' = '{self.name}', 'sink.auto-create' = 'true'"
+        letters = f"SET 'expression_errors' = 'bad_record'; CREATE TABLE bad (reason STRING) WITH ({place});"
+        self.start(letters + self.mirrors("'topic' = 't', 'format' = 'json', 'on_error' = 'dead_letter(bad)'", POSTGRES))
+        self.expect("t", [{"text": "c"}], POSTGRES)
+        self.wait_for(lambda: self.assertIn("NUL character", self.sql(f"SELECT reason FROM {self.name}")))
+
     def test_a_column_that_would_lose_digits_waits_to_become_a_text(self):
         self.create("ids")
         self.produce("ids", (None, {"n": 2**60 + 1}))

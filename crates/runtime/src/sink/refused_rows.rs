@@ -150,7 +150,9 @@ impl RefusedRows {
         let Ok(column) = self.table().index_of("reason") else { return Ok(letter) };
         // a reason may quote the record, so it is shortened as well
         let reason = values_of(&letter, 0, column + 1)?.pop().flatten().unwrap_or_default();
-        let reason = StringArray::from(vec![format!("{reason} (dead letter shortened: {})", error.message())]);
+        // PostgreSQL stores no NUL character, for which the quoted row may have been refused
+        let reason = format!("{reason} (dead letter shortened: {})", error.message()).replace('\0', "\\0");
+        let reason = StringArray::from(vec![reason]);
         let noted =
             with_column(&letter, column, cast(&reason, letter.column(column).data_type()).map_err(from_arrow)?)?;
         Ok(if self.refusal(&noted)?.is_none() { noted } else { letter })
