@@ -176,15 +176,14 @@ fn recomputing_moves_keys_to_their_new_topics() {
     let topics = Topics::new();
     let folder = folder_with("");
     std::fs::write(folder.path().join("in.csv"), "1,1\n2,7\n3,5\n3,20\n").unwrap();
-    for (limit, flags, expected) in
-        [("< 10", "--workers 2", ["a 1 1", "a 2 7", "b 3 25"]), ("< 5", "--workers 2 --recompute", ["a 1 1", "b 2 7", "b 3 25"])]
-    {
-        let text = routing(&topics, "in.csv", "id", &BY_SIZE.replace("< 10", limit))
+    for (limit, flags, last) in [(99, "--workers 2", "b 3 25"), (20, "--workers 2 --recompute", "a 3 5")] {
+        let text = routing(&topics, "in.csv", "id", BY_SIZE)
+            .replace("GROUP BY", &format!("WHERE n < {limit} GROUP BY"))
             .replace("'tick' = '1 rows'", "'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '100 ms'")
             .replace("'csv'", "'csv', 'scan.follow' = 'true'");
         std::fs::write(folder.path().join("pipeline.sql"), text).unwrap();
         let mut run = Program::run(folder.path(), flags, None);
-        run.until(|_| topics.content() == expected);
+        run.until(|_| topics.content() == ["a 1 1", "a 2 7", last]);
         run.stop();
     }
 }
