@@ -46,10 +46,10 @@ fn old_avro_records_get_the_defaults_and_aliases_of_the_subject() {
     let cluster =
         cluster("AVRO", &[("t-value", &versions)], &[("t", &["0000000002 04 0262 0258", "0000000001 02 0261"])]);
     for columns in ["", "(id BIGINT, customer STRING, currency STRING)"] {
-        assert_eq!(read(&table(&cluster, columns, "avro"), "id; customer; currency"), "[1 a USD], [2 b X]");
+        assert_eq!(read(&table(&cluster, columns, "avro"), "id; customer; currency"), "1 a USD, 2 b X");
     }
     let pinned = table(&cluster, "", "avro").replace("'format'", "'schema.registry.id' = '2', 'format'");
-    assert_eq!(read(&pinned, "id; currency"), "[1 EUR], [2 X]");
+    assert_eq!(read(&pinned, "id; currency"), "1 EUR, 2 X");
 }
 
 #[test]
@@ -65,8 +65,8 @@ fn protobuf_fields_are_found_by_their_numbers_under_any_of_their_names() {
         &[("t", &["0000000001 00 0801 100a 1a0161", "0000000002 00 0802 1014 2001"])],
     );
     let inferred = table(&cluster, "", "protobuf");
-    assert_eq!(read(&inferred, "id; cents; cardinality(tag); is_test; note"), "[1 10 1 false], [2 20 0 true]");
-    assert_eq!(read(&table(&cluster, "(id BIGINT, amount BIGINT)", "protobuf"), "id; amount"), "[1 10], [2 20]");
+    assert_eq!(read(&inferred, "id; cents; cardinality(tag); is_test; note"), "1 10 1 false, 2 20 0 true");
+    assert_eq!(read(&table(&cluster, "(id BIGINT, amount BIGINT)", "protobuf"), "id; amount"), "1 10, 2 20");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn an_empty_topic_and_one_with_several_types_of_records_get_all_their_columns() 
     let subjects: [(&str, &[String]); 3] =
         [("Paid", &one("Paid", "cents")), ("Sent", &one("Sent", "grams")), ("empty-value", &one("E", "n"))];
     let cluster = cluster("AVRO", &subjects, &[("t", &["0000000001 02", "0000000002 04"]), ("empty", &[])]);
-    assert_eq!(read(&table(&cluster, "", "avro"), "coalesce(cents, 0); coalesce(grams, 0)"), "[0 2], [1 0]");
+    assert_eq!(read(&table(&cluster, "", "avro"), "coalesce(cents, 0); coalesce(grams, 0)"), "0 2, 1 0");
     assert_eq!(read(&table(&cluster, "", "avro").replace("'t'", "'empty'"), "n"), "");
 }
 
@@ -89,11 +89,11 @@ fn a_json_schema_gives_types_and_columns_unless_a_declared_target_has_no_room_fo
         &[("t", &[&format!("0000000001{}", hex::encode(r#"{"price": 10}"#))])],
     );
     let definition = table(&cluster, "", "json");
-    assert_eq!(read(&definition, "price / 4; coupon"), "[2.5]");
+    assert_eq!(read(&definition, "price / 4; coupon"), "2.5");
     let copy = format!(
         "CREATE TABLE t {definition}; CREATE TABLE out (n BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM t;"
     );
-    assert_eq!(run(&copy), "[10]");
+    assert_eq!(run(&copy), "10");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn columns_are_inferred_over_all_topics_and_beside_metadata() {
     for topics in ["'topic' = 't;t2'", "'topic-pattern' = 't.*'"] {
         let options = cluster.topic("t").replace("'topic' = 't'", topics);
         let definition = format!("(topic STRING METADATA VIRTUAL) WITH ({options}, 'format' = 'json')");
-        assert_eq!(read(&definition, "topic; a; b"), "[t 1], [t2 2]");
+        assert_eq!(read(&definition, "topic; a; b"), "t 1, t2 2");
     }
     let none =
         format!("WITH ({}, 'format' = 'json')", cluster.topic("t").replace("'topic' = 't'", "'topic-pattern' = 'u.*'"));
@@ -119,5 +119,5 @@ fn debeziums_number_without_a_fixed_scale_is_a_decimal() {
     let sides = json!([{ "name": "before", "type": ["null", row] }, { "name": "after", "type": ["null", "Value"] }, { "name": "op", "type": "string" }]);
     let cluster =
         cluster("AVRO", &[("t-value", &[record("Envelope", sides)])], &[("t", &["0000000001 00 02 06 043039 0263"])]);
-    assert_eq!(read(&table(&cluster, "", "debezium-avro"), "CAST(total AS DECIMAL(6, 3))"), "[12.345]");
+    assert_eq!(read(&table(&cluster, "", "debezium-avro"), "CAST(total AS DECIMAL(6, 3))"), "12.345");
 }
