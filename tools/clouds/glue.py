@@ -28,6 +28,16 @@ class Glue:
         self.versions[version_id] = fields | {"SchemaVersionId": version_id}
         return version_id
 
+    def find_by_number(self, body: dict[str, Any]) -> dict[str, Any] | None:
+        place, wanted = body["SchemaId"], body["SchemaVersionNumber"]
+        own = [
+            version
+            for version in self.versions.values()
+            if (REGISTRY, version.get("SchemaName")) == (place["RegistryName"], place["SchemaName"])
+        ]
+        number = len(own) if wanted.get("LatestVersion") else wanted["VersionNumber"]
+        return own[number - 1] | {"VersionNumber": number} if 1 <= number <= len(own) else None
+
     def answer(self, request: Request) -> Response:
         try:
             self.aws.verify_headers(request, "glue")
@@ -39,7 +49,7 @@ class Glue:
         if action == "GetRegistry":
             return (200, {}) if body["RegistryId"]["RegistryName"] == REGISTRY else exception("EntityNotFoundException")
         if action == "GetSchemaVersion":
-            version = self.versions.get(body["SchemaVersionId"])
+            version = self.versions.get(body["SchemaVersionId"]) if "SchemaVersionId" in body else self.find_by_number(body)
             return (200, version) if version else exception("EntityNotFoundException", "Schema version is not found.")
 
         place = body.get("SchemaId") or body["RegistryId"] | {"SchemaName": body["SchemaName"]}

@@ -141,7 +141,8 @@ impl Glue {
             let Some(number) = newest.checked_sub(age as u64).filter(|number| *number > 0) else { return Ok(None) };
             version = get(json!({ "VersionNumber": number }))?;
         }
-        Ok(version["SchemaVersionId"].as_str().and_then(parse_guid))
+        // A version that Glue has found incompatible has a number, too.
+        Ok(version["SchemaVersionId"].as_str().and_then(parse_guid).filter(|_| version["Status"] == "AVAILABLE"))
     }
 
     /// The UUID of `schema` among the versions of `subject`. With `registers` a missing one is added.
