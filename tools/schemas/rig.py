@@ -31,7 +31,8 @@ class Rig(unittest.TestCase):
     registry: str
 
     def setUp(self) -> None:
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        # The workers of a killed pipeline may still write for a moment.
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         self.name = f"t{uuid.uuid4().hex[:8]}"
         self.pipeline: subprocess.Popen[bytes] | None = None
         broker = self.spawn("broker.log", "broker", "--listen", "127.0.0.1:0")

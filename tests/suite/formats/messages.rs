@@ -560,7 +560,7 @@ fn topics_have_their_schemas_in_a_registry() {
         Place { bootstrap: broker.address(), url: stub.url.clone(), folder: tempfile::tempdir().unwrap(), login };
     place.suite(|topic| broker.create_topic(topic, 2).unwrap());
 
-    // each schema is asked for once by each table's reader, whatever the number of records
+    // a reader asks once for each schema, and for the subject of each name strategy, whatever the number of records
     let topic = "once";
     broker.create_topic(topic, 1).unwrap();
     let lines: String = (0..5000).map(|n| format!("{n}\n")).collect();
@@ -570,7 +570,7 @@ fn topics_have_their_schemas_in_a_registry() {
     let asked = std::mem::take(&mut *stub.asked.lock().unwrap());
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     asked.into_iter().for_each(|what| *counts.entry(what).or_default() += 1);
-    assert!(counts.len() == 1 && counts.values().all(|count| *count == 1), "{counts:?}");
+    assert!(counts.len() == 4 && counts.values().all(|count| *count == 1), "{counts:?}");
     let error = place.write("id BIGINT", "1\n", topic, "avro", "").unwrap_err();
     assert!(error.advice().unwrap_or_default().contains("auto-register"), "{error:?}");
 
