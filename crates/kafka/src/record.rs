@@ -125,7 +125,7 @@ impl Layout {
     pub(crate) fn read(table: &Table) -> Result<Self> {
         let (options, schema) = (&table.options, &table.schema);
         let is_metadata = |column: &usize| table.metadata.contains_key(column);
-        let prefix = if options.has_format("value.") { "value." } else { "" };
+        let prefix = value_prefix(options);
         let format = options.topic_format(prefix)?;
         let primary_data: Vec<usize> =
             table.primary_key.iter().copied().filter(|column| !is_metadata(column)).collect();
@@ -480,6 +480,11 @@ enum Place {
     /// From the value, or for a tombstone from the key.
     ValueOrKey(usize, usize),
     Metadata(usize),
+}
+
+/// The prefix of the options for the values of a table.
+pub(crate) fn value_prefix(options: &Options) -> &'static str {
+    if options.has_format("value.") { "value." } else { "" }
 }
 
 /// Decodes records into rows.

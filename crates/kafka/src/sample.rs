@@ -2,7 +2,7 @@
 
 use crate::config::{BOOTSTRAP, is_of_connection};
 use crate::metadata::METADATA;
-use crate::source::growth::value_prefix;
+use crate::record::value_prefix;
 use crate::source::{KafkaSource, PartitionRange};
 use crate::topics::{TOPIC, Topics};
 use arrow::array::AsArray;

@@ -2,9 +2,9 @@
 //!
 //! The fields of a key are the PRIMARY KEY. If the values lack some of them, they get columns of their own.
 
+use crate::record::value_prefix;
 use crate::record::{CHANGELOG, KEY_PREFIX, VALUE_INCLUDE};
 use crate::sample::Sampled;
-use crate::source::growth::value_prefix;
 use crate::topics::TOPIC;
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_connector::formats::{FORMAT, PROTOBUF_DESCRIPTOR};

@@ -2,6 +2,7 @@
 //!
 //! The table of a mirror follows every new field, name and type. Any other table only widens its types, and only where the registry has.
 
+use crate::record::{VALUE_INCLUDE, value_prefix};
 use arrow::array::BinaryArray;
 use arrow::datatypes::{Field, Fields};
 use highwater_connector::registry::{ID, id_text};
@@ -35,11 +36,6 @@ pub(super) struct InferredTable {
     fitting: Mutex<HashSet<Vec<u8>>>,
 }
 
-/// The prefix of the options for the values of a table.
-pub(crate) fn value_prefix(options: &Options) -> &'static str {
-    if options.has_format("value.") { "value." } else { "" }
-}
-
 impl InferredTable {
     /// None if the columns of `table` cannot grow.
     pub(super) fn of(table: &Table, is_mirrored: bool) -> Result<Option<Self>> {
@@ -49,7 +45,7 @@ impl InferredTable {
         let prefix = value_prefix(&table.options);
         let format = table.options.topic_format(prefix)?;
         let named = with_names(&table.schema);
-        let has_key_columns = is_mirrored && table.options.text_if_given(&crate::record::VALUE_INCLUDE).is_some();
+        let has_key_columns = is_mirrored && table.options.text_if_given(&VALUE_INCLUDE).is_some();
         let physical = (0..named.fields().len()).filter(|column| !table.metadata.contains_key(column));
         let (keys, values): (Vec<usize>, _) =
             physical.partition(|column| has_key_columns && table.primary_key.contains(column));
