@@ -24,7 +24,7 @@ pub mod source;
 pub use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::passwords::mask_passwords;
 
-use answer::{Answer, AnswerReader, TOLERATE};
+use answer::{Answer, AnswerReader, SKIP_ADVICE};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, SchemaRef};
 use content_encoding::ContentEncoding;
@@ -457,7 +457,7 @@ impl HttpClient {
                     Err(error.help("look at 'http.authorization' and 'http.source.lookup.header.*'").into())
                 }
                 StatusCode::BAD_REQUEST | StatusCode::URI_TOO_LONG | StatusCode::UNPROCESSABLE_ENTITY => {
-                    Ok(Answer::Bad(unexpected().help(format!("look at 'url'; {TOLERATE}"))))
+                    Ok(Answer::Bad(unexpected().help(format!("look at 'url'; {SKIP_ADVICE}"))))
                 }
                 _ => Err(unexpected().help("look at 'url'").external().into()),
             }
@@ -467,7 +467,7 @@ impl HttpClient {
 
 /// Reads and decompresses the body of a successful `response`.
 async fn read_body(mut response: Response) -> std::result::Result<Answer, Failure> {
-    let bad = |reason: String| Answer::Bad(Error::data(reason).help(TOLERATE));
+    let bad = |reason: String| Answer::Bad(Error::data(reason).help(SKIP_ADVICE));
     let too_large = || bad(format!("its answer has more than {RESPONSE_BYTES_MAX} bytes"));
     let mut body = Vec::new();
     while let Some(more) = response.chunk().await? {

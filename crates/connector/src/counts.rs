@@ -9,7 +9,7 @@ use highwater_format::declared::parts;
 
 const COUNT_KEY: &str = "highwater.count";
 
-/// Marks the unsigned `columns` of a query as counts, unless one of the `tables` that it may read has unsigned data.
+/// Marks the BIGINT UNSIGNED `columns` of a query as counts, which fit a BIGINT. Marks none if one of the input `tables` has that type.
 pub fn mark_counts<'a>(columns: &mut [Field], mut tables: impl Iterator<Item = &'a Table>) {
     let has_data = |table: &Table| table.schema.fields().iter().any(|field| has_unsigned(field) && !is_count(field));
     if !columns.iter().any(has_unsigned) || tables.any(has_data) {

@@ -368,7 +368,7 @@ fn array_of(values: &[Option<&Value>], kind: &Kind, to: &DataType, by: Resolutio
 /// Decodes messages of one type.
 struct Reader {
     message: MessageDescriptor,
-    /// The types of the reader schema.
+    /// The descriptors of the reader schema, if the subject has one.
     reader: Option<DescriptorPool>,
     /// The fields that are read, each with its column type.
     fields: Vec<(FieldDescriptor, DataType)>,
@@ -465,7 +465,7 @@ impl Declarations {
 /// A writer schema, with the readers of its message types.
 struct Written {
     declarations: Declarations,
-    /// The types of the reader schema.
+    /// The descriptors of the reader schema, if the subject has one.
     reader: Option<DescriptorPool>,
     readers: HashMap<Vec<usize>, Result<Reader, String>>,
 }

@@ -9,7 +9,7 @@ use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
 use highwater_format::{BYTE_ORDER_MARK, Decode, Format};
 
 /// The advice for an error that concerns only one key.
-pub(super) const TOLERATE: &str = "to go on without a match for such keys, set 'on_error' = 'skip'";
+pub(super) const SKIP_ADVICE: &str = "to go on without a match for such keys, set 'on_error' = 'skip'";
 
 /// What a service has answered for one key.
 pub(super) enum Answer {
@@ -57,7 +57,7 @@ impl AnswerReader {
         let decoding = Decoding { decoder: self.decoder.as_mut(), records: &records };
         let decoded = decode_with_policy(decoding, self.on_bad).map_err(|bad| {
             let help = if self.on_bad.is_tolerant() {
-                TOLERATE
+                SKIP_ADVICE
             } else {
                 "check the columns and the 'format', or set 'on_error' to 'null' or 'skip'"
             };
@@ -69,7 +69,7 @@ impl AnswerReader {
         if self.is_unique && count > 1 {
             let error = Error::data(format!("the answer has {count} rows, but the PRIMARY KEY allows only one"));
             return self.refuse(
-                error.help("leave the PRIMARY KEY out, so that each row is a match"),
+                error.help("if a key can have several rows, remove the lookup table's PRIMARY KEY"),
                 Some(body),
                 place,
             );

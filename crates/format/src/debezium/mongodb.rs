@@ -81,7 +81,7 @@ pub fn complete_delete(event: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     // The key has the JSON of the id in a string.
     let id = unquoted(field(payload_of(key)?, "id").filter(|id| id.starts_with('"'))?).ok()?;
     let before = format!(",\"before\":{}", Value::from(format!("{{\"_id\":{id}}}")));
-    // Of repeated fields the last one counts.
+    // The last of duplicate keys wins, so the appended `before` overrides a null one.
     let end = change.as_ptr().addr() - event.as_ptr().addr() + change.rfind('}')?;
     Some([&event[..end], before.as_bytes(), &event[end..]].concat())
 }

@@ -54,7 +54,7 @@ pub fn follow_subject(known: &Fields, former: &Subject, newest: &Subject) -> Fie
 /// If most records are bad, or they have too many fields.
 pub fn follow_values(known: &Fields, records: &[impl AsRef<[u8]>], format: &Format) -> Result<Fields> {
     let mut usage = Usage { has_parquet: true, awaits_values: true, ..Usage::default() };
-    known.iter().for_each(|column| note_members(column.data_type(), &mut usage));
+    known.iter().for_each(|column| register_row_fields(column.data_type(), &mut usage));
     let records = Vec::from_iter(records.iter().map(|record| decompressed(record.as_ref())));
     let is_framed = format.registry().is_some();
     let texts =
@@ -64,13 +64,13 @@ pub fn follow_values(known: &Fields, records: &[impl AsRef<[u8]>], format: &Form
     Ok(merged(known, &plain(&of_kinds(&inferred.columns, true).into()), Growth::ByValues))
 }
 
-/// Keeps the objects of a ROW from being taken for a map, whose keys would not be listed.
-fn note_members(data_type: &DataType, usage: &mut Usage) {
+/// Registers the field names of existing ROW columns, so that a new sample does not infer those as MAPs.
+fn register_row_fields(data_type: &DataType, usage: &mut Usage) {
     for part in parts(data_type) {
         if matches!(data_type, DataType::Struct(_)) {
             usage.members.insert(part.name().clone());
         }
-        note_members(part.data_type(), usage);
+        register_row_fields(part.data_type(), usage);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Lets inferred columns grow: by new fields, and to types that hold both their earlier values and new ones.
+//! Schema evolution of inferred columns: adds new fields, and widens types.
 //!
 //! Nothing is ever removed or reordered, so a column keeps its index.
 

@@ -72,7 +72,7 @@ pub(super) fn infer(options: &Options, topic: &str, sample: &Sampled) -> Result<
         if let Some(language) = subject.language.filter(|language| *language != language_of(&format)) {
             let error = Error::data(format!("its schema is in {language:?}"));
             return Err(
-                error.help("leave it out with '!' in 'table-name', and copy it by a second mirror with that 'format'")
+                error.help("exclude the topic with 'table-name' = '*; !NAME', and copy it in a second mirror whose 'format' matches its schema")
             );
         }
     }
@@ -83,7 +83,7 @@ pub(super) fn infer(options: &Options, topic: &str, sample: &Sampled) -> Result<
         return Err(match sample.values.is_empty() {
             true => Error::data("it has no records yet"),
             false => Error::data("its records have no fields, or no schema in the registry")
-                .help("check 'format', or leave it out with '!' in 'table-name'"),
+                .help("check 'format', or exclude the topic with 'table-name' = '*; !NAME'"),
         });
     }
 
@@ -111,7 +111,7 @@ pub(super) fn infer(options: &Options, topic: &str, sample: &Sampled) -> Result<
 }
 
 const KEY_ADVICE: &str =
-    "leave it out with '!' in 'table-name'; a second mirror with a plain 'format' appends its records";
+    "exclude the topic with 'table-name' = '*; !NAME'; a second mirror with a plain 'format' appends its records";
 
 fn language_of(format: &Format) -> Language {
     match format {

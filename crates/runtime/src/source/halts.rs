@@ -18,7 +18,7 @@ use std::time::Duration;
 use tracing::info;
 
 /// The time for which the other splits go on, so that one restart serves all tables that are about to grow.
-const GATHERING_TIME: Duration = Duration::from_secs(1);
+const REPLAN_DELAY: Duration = Duration::from_secs(1);
 
 const REFUSAL_ADVICE: &str = "correct the copy, or SET 'expression_errors' = 'bad_record' and give FROM an 'on_error' for such rows; then start again";
 
@@ -53,7 +53,7 @@ fn topic_of<'a>(plan: &'a Plan, table: &'a str) -> &'a str {
     plan.copies.iter().find(|copy| copy.source == table).map_or(table, |copy| &copy.table.option_value)
 }
 
-/// Stops the run after [`GATHERING_TIME`]. Only process 0 can say that it is to start again, so the others ask it through the store.
+/// Stops the run after [`REPLAN_DELAY`]. Only process 0 can restart the pipeline, so the others request that through the checkpoint store.
 fn replan_soon(store: &Store, generation: u64, local: &Local) -> Result<()> {
     if !local.control.begin_gathering() {
         return Ok(());
@@ -61,7 +61,7 @@ fn replan_soon(store: &Store, generation: u64, local: &Local) -> Result<()> {
     let (store, control, clock) = (store.clone(), Arc::clone(&local.control), Arc::clone(&local.context.clock));
     let is_first_process = local.workers.contains(&0);
     let stop = move || {
-        clock.sleep(GATHERING_TIME);
+        clock.sleep(REPLAN_DELAY);
         if is_first_process {
             control.stop_to_replan(Error::replan("records have outgrown their columns"));
         } else if let Err(error) = RequestedRepairs::ask_for_restart(&store, generation) {

@@ -1,4 +1,4 @@
-//! Turns bad records into the rows of the step that reads the dead letters of their source.
+//! Builds the dead letters of a source's bad records, with the key, headers and timestamp if the dead letter table declares them.
 
 use arrow::array::{Array, ArrayRef, new_null_array};
 use arrow::compute::concat;

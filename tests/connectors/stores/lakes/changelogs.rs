@@ -141,7 +141,7 @@ fn the_snapshots_of_a_transaction_are_one_commit() {
     // The writer has taken the table over with an empty snapshot.
     let first = written["snapshots"].as_array().unwrap().len() - commits.len();
 
-    // The arguments and the result are numbers of snapshots. A snapshot's number is also its time.
+    // Snapshots are identified by their index, which is also their timestamp. `logged` is the snapshot log, `versions` the metadata log.
     let states = |is_java: bool, branch: &str, logged: &[usize], versions: &[usize]| {
         let mut metadata = written.clone();
         for (number, snapshot) in metadata["snapshots"].as_array_mut().unwrap()[first..].iter_mut().enumerate() {
