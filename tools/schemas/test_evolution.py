@@ -9,7 +9,7 @@ from confluent_kafka.schema_registry import SchemaRegistryClient
 
 from formats import CODECS
 from rig import TARGETS, Rig
-from versions import Field, History
+from versions import SYMBOLS, Field, History
 
 SEED = int(os.environ.get("HIGHWATER_SEED", "1"))
 STEPS = int(os.environ.get("HIGHWATER_STEPS", "3"))
@@ -39,7 +39,7 @@ def with_zeros(resolved, fields, written, written_fields):
         value = written.get(before[own.number].name)
         if own.fields:
             with_zeros(resolved[own.name], own.fields, value, before[own.number].fields)
-        elif resolved.get(own.name) is None and not value:
+        elif resolved.get(own.name) is None and (not value or value == f"{SYMBOLS[0]}{own.number}"):
             resolved[own.name] = value
     return resolved
 
