@@ -8,6 +8,7 @@
 //! order, on several workers, killed and restored, and with all of that at once. Whatever is asserted must hold in all of these runs.
 
 mod compare;
+mod constants;
 mod execute;
 mod input;
 mod lookups;

@@ -74,6 +74,18 @@ fn a_run_that_is_killed_goes_on_from_a_checkpoint() {
     }
 }
 
+#[test]
+fn the_rows_of_values_are_in_the_first_epoch_whichever_worker_reads_them() {
+    let sql = "CREATE TABLE t (id BIGINT) WITH ('connector' = 'datagen');
+               CREATE VIEW named AS SELECT name FROM t JOIN (VALUES (1, 'one')) AS v (n, name) ON id = n;
+               INSERT INTO t VALUES (1); TICK;
+               ASSERT VIEW named IS VALUES ('one');";
+    for seed in 0..30 {
+        let outcome = run(Path::new("constants.sql"), sql, seed, 2, &Extensions::new()).unwrap();
+        assert!(outcome.holds(), "{outcome:#?}");
+    }
+}
+
 /// What is wrong with an operator.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
