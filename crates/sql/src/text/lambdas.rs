@@ -71,7 +71,10 @@ fn is_call_of_exists(parser: &Parser, place: usize) -> bool {
     let token = |offset: usize| &parser.peek_nth_token_ref(place + offset).token;
     matches!(token(0), Token::Word(word) if word.keyword == Keyword::EXISTS)
         && *token(1) == Token::LParen
-        && matches!(token(2), Token::Word(word) if !QUERIES.contains(&word.keyword))
+        && match token(2) {
+            Token::Word(word) => !QUERIES.contains(&word.keyword),
+            other => *other == Token::LBracket,
+        }
 }
 
 /// If the start of a lambda comes next: its parameters, and the number of tokens before its body.
