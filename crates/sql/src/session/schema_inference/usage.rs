@@ -5,7 +5,7 @@
 use crate::text::dialect::DIALECT;
 use highwater_format::inference::Usage;
 use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Token, Tokenizer};
+use sqlparser::tokenizer::{Token, Tokenizer, Word};
 
 /// The use of names in `sql`.
 pub(super) fn of(sql: &str) -> Usage {
@@ -42,7 +42,7 @@ pub(super) fn of(sql: &str) -> Usage {
                 }
                 let is_copied = is_plain_item && (*next == Token::Comma || is_keyword(next, Keyword::FROM));
                 let is_relation = [Keyword::TABLE, Keyword::INTO].iter().any(|keyword| is_keyword(previous, *keyword));
-                if !is_copied && !is_relation {
+                if !is_copied && !is_relation && !is_syntax(previous, word, next) {
                     usage.computed.insert(name);
                 }
             }
@@ -52,6 +52,32 @@ pub(super) fn of(sql: &str) -> Usage {
     usage
 }
 
+/// True for the keywords that even a plain copy has, where they cannot be the name of a field.
+fn is_syntax(previous: &Token, word: &Word, next: &Token) -> bool {
+    match word.keyword {
+        _ if *previous == Token::Period => false,
+        Keyword::SELECT | Keyword::FROM | Keyword::AS => true,
+        Keyword::CREATE | Keyword::INSERT | Keyword::SET => *previous == Token::SemiColon,
+        Keyword::TABLE => is_keyword(previous, Keyword::CREATE),
+        Keyword::INTO => is_keyword(previous, Keyword::INSERT),
+        Keyword::WITH => *next == Token::LParen,
+        _ => false,
+    }
+}
+
 fn is_keyword(token: &Token, keyword: Keyword) -> bool {
     matches!(token, Token::Word(word) if word.keyword == keyword)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keywords_of_a_copy_are_not_taken_for_fields() {
+        let copy = "SET 'tick' = '1 s'; CREATE TABLE t WITH ('a' = 'b'); INSERT INTO u SELECT * FROM t;";
+        assert_eq!(Vec::from_iter(of(copy).computed), ["t"]);
+        let computed = of(r#"SELECT "from" - t.table AS span FROM t"#).computed;
+        assert_eq!(Vec::from_iter(computed), ["from", "span", "t", "table"]);
+    }
 }
