@@ -1,5 +1,6 @@
 """What the runner prints: a line for each job, and the closing lines."""
 
+import os
 from collections import Counter
 from dataclasses import dataclass, field
 
@@ -31,7 +32,8 @@ def print_cost(tier: Tier, outcomes: list[Outcome]) -> None:
     tests = sum(len(outcome.job.tests) for outcome in outcomes)
     cpu_seconds = sum(outcome.cpu_seconds for outcome in outcomes)
     print(f"\n== tier {tier}: {cpu_seconds:.0f} CPU s for {tests} {'test' if tests == 1 else 'tests'}")
-    if tier not in BUDGETS:
+    # The budgets are those of the usual depth.
+    if tier not in BUDGETS or os.environ.get("HIGHWATER_SOAK", "0") != "0":
         return
     if excessive := [outcome for outcome in outcomes if outcome.cpu_seconds > BUDGETS[tier] * len(outcome.job.tests)]:
         print(f"These took more than {BUDGETS[tier]} CPU s for a test; {ADVICE[tier]}:")
