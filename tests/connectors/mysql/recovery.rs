@@ -153,8 +153,8 @@ fn a_first_snapshot_goes_on_behind_the_last_key() {
         "part STRING, id INT, x INT, PRIMARY KEY (part, id) NOT ENFORCED",
         ", 'scan.snapshot.resumable' = 'true'",
     );
-    // Reading must be slower than publishing, or it has ended before the copy has the rows that the test waits for.
-    let folder = folder_with(&format!("SET 'inflight_bytes' = '8192'; SET 'inflight_epochs' = '1'; {copy}"));
+    // An epoch takes one batch, and must last longer than its publishing. Otherwise all is read before the copy has half of the rows.
+    let folder = folder_with(&format!("SET 'inflight_bytes' = '65536'; {}", copy.replace("'100 ms'", "'1500 ms'")));
     let copied = || server.texts("SELECT CAST(count(*) AS char) FROM t_copy").concat().parse::<u32>().unwrap();
     for (rows, signal) in [(11_000, Signal::SIGKILL), (31_000, Signal::SIGTERM)] {
         let mut run = Program::run(folder.path(), "--workers 2", None);
