@@ -1,5 +1,6 @@
 //! Holds what no compiler holds: which crate may depend on which crates and libraries, and the order within a crate.
 
+mod features;
 mod modules;
 mod paths;
 
