@@ -1,7 +1,7 @@
 //! What the identities of all clouds have in common: the rights with which they are looked up, and their renewal.
 //!
 //! [`aws`](crate::aws) and [`google`](crate::google) decide the order of the credential providers. The providers come from
-//! the reqsign crates, and reach variables, files and services only through a [`Host`]. So the access policy of a server holds for them.
+//! the reqsign crates, and reach variables, files and services only through a `Host`. So the access policy of a server holds for them.
 
 pub mod buckets;
 mod cache;
