@@ -3,7 +3,7 @@
 //! ```text
 //! 'url' = 'https://crm.example.com/customers/{name}'      {name} stands for the value of column `name`, percent-encoded
 //! ```
-//! A response has the [matches](answer) in the table's format; 404 and 410 mean that there is no row. If there is no response in
+//! A response has the matches in the table's format; 404 and 410 mean that there is no row. If there is no response in
 //! time, or the service cannot respond now (408, 429, 5xx), the request is repeated after a pause that grows each time,
 //! or after `Retry-After`, which pauses all lookups of the table. Any other response ends the run, unless it concerns
 //! only its key and `on_error` tolerates it. Messages show references in the address as they are written, not their values.
