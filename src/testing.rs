@@ -8,7 +8,6 @@
 //! order, on several workers, killed and restored, and with all of that at once. Whatever is asserted must hold in all of these runs.
 
 mod compare;
-mod constants;
 mod execute;
 mod input;
 mod lookups;
@@ -16,6 +15,7 @@ mod rows;
 mod script;
 mod simulation;
 mod subject;
+mod values;
 
 pub use compare::{Difference, Failure};
 pub use rows::Row;

@@ -6,7 +6,6 @@
 //! Epochs follow each other one by one, so the rows that sinks have received belong to the open epoch. A run that is killed restarts from
 //! its newest checkpoint. The changes after that are dropped and come again.
 
-use super::constants::Constants;
 use super::input::TestInput;
 use super::rows::{Row, rows_of};
 use super::script::Script;
@@ -74,8 +73,7 @@ pub fn execute(subject: &Subject, script: &Script, variant: &Variant) -> Result<
     let mut order = StdRng::seed_from_u64(rng.random());
     let input = TestInput::new(subject, script, variant.workers, variant.shuffled.then_some(&mut order))?;
     let collected = Collected::default();
-    let constants = Constants::default();
-    let mut plan = subject.with(&TestConnectors { input: &input, constants: &constants, collected: &collected })?;
+    let mut plan = subject.with(&TestConnectors { input: &input, collected: &collected })?;
     if script.wall.is_none() {
         remove_future_limit(&mut plan);
     }
@@ -96,7 +94,6 @@ pub fn execute(subject: &Subject, script: &Script, variant: &Variant) -> Result<
             ..Environment::new(Arc::clone(&clock) as Arc<dyn Clock>)
         };
         input.begin(epochs.len());
-        constants.begin(epochs.len());
         clock.set(moments[epochs.len()]);
         let mut generation = Generation {
             simulation: Simulated::new(plan.clone(), workers, environment)?,
@@ -111,8 +108,7 @@ pub fn execute(subject: &Subject, script: &Script, variant: &Variant) -> Result<
                 Some((_, KillPoint::WithinEpoch(steps))) => Some(steps),
                 _ => None,
             };
-            let is_read = || input.all_consumed() && constants.have_ended();
-            match generation.complete(epoch as u64, is_read, || clock.set(moments[epoch + 1])) {
+            match generation.complete(epoch as u64, &input, || clock.set(moments[epoch + 1])) {
                 Ok(true) => epochs.push(collected.take(subject)?),
                 Ok(false) => break,
                 Err(error) => return Ok(RunResult { epochs, failed: Some(error), restores }),
@@ -178,9 +174,9 @@ struct Generation<'a> {
 }
 
 impl Generation<'_> {
-    /// Completes `epoch`. `pass` moves the clock once its input `is_read`. False if the run was killed on the way.
-    fn complete(&mut self, epoch: u64, is_read: impl Fn() -> bool, pass: impl FnOnce()) -> Result<bool> {
-        if !self.step_until(|_| is_read())? {
+    /// Completes `epoch`. `pass` moves the clock once all rows of the epoch are read. False if the run was killed on the way.
+    fn complete(&mut self, epoch: u64, input: &TestInput, pass: impl FnOnce()) -> Result<bool> {
+        if !self.step_until(|_| input.all_consumed())? {
             return Ok(false);
         }
         pass();
@@ -220,13 +216,12 @@ impl Generation<'_> {
 
 struct TestConnectors<'a> {
     input: &'a TestInput,
-    constants: &'a Constants,
     collected: &'a Collected,
 }
 
 impl Tables for TestConnectors<'_> {
     fn source(&self, name: &str, step: &SourceStep) -> Result<Option<Arc<dyn Source>>> {
-        Ok(self.input.source(name).or_else(|| (step.connector == "values").then(|| self.constants.watch(&step.source))))
+        Ok(self.input.source(name, step))
     }
 
     fn lookup(&self, name: &str, own: &dyn Lookup) -> Arc<dyn Lookup> {

@@ -8,6 +8,7 @@ use super::lookups::TestLookup;
 use super::rows::rows_of;
 use super::script::{Script, all_nullable, found};
 use super::subject::{Read, Subject};
+use super::values::ValuesProgress;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{Context, Gives, Lookup, Polled, Source, Split, SplitStart};
@@ -15,6 +16,7 @@ use highwater_core::batch::with_weight;
 use highwater_core::batch::{Batch, batch_of, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Watermark;
+use highwater_plan::SourceStep;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use std::collections::BTreeMap;
@@ -27,6 +29,7 @@ pub struct TestInput {
     tables: BTreeMap<String, Arc<TableInput>>,
     /// The contents of the lookup tables in each epoch.
     lookups: Arc<[BTreeMap<String, Vec<Batch>>]>,
+    values: ValuesProgress,
     released: Arc<AtomicUsize>,
 }
 
@@ -114,7 +117,7 @@ impl TestInput {
             tables.insert(name.clone(), Arc::new(table));
         }
         let lookups = script.epochs.iter().map(|stage| stage.lookups.clone()).collect();
-        Ok(TestInput { tables, lookups, released })
+        Ok(TestInput { tables, lookups, values: ValuesProgress::default(), released })
     }
 
     /// The lookup that replaces `own`, that of table `name`. It finds the rows that the table has in the last released epoch.
@@ -128,15 +131,18 @@ impl TestInput {
         })
     }
 
-    /// The source that replaces table `name`.
-    pub fn source(&self, name: &str) -> Option<Arc<dyn Source>> {
-        let table_input = Arc::clone(self.tables.get(name)?);
-        Some(Arc::new(TableSource(table_input)))
+    /// The source that replaces table `name`. A `VALUES` source keeps its rows, and is only watched.
+    pub fn source(&self, name: &str, step: &SourceStep) -> Option<Arc<dyn Source>> {
+        match self.tables.get(name) {
+            Some(table_input) => Some(Arc::new(TableSource(Arc::clone(table_input)))),
+            None => (step.connector == "values").then(|| self.values.watch(&step.source)),
+        }
     }
 
     /// Resets all splits for a run that begins after `complete` epochs.
     pub fn begin(&self, complete: usize) {
         self.released.store(complete, Ordering::SeqCst);
+        self.values.reset(complete > 0);
         for table_input in self.tables.values() {
             // a split that has ended is not opened again
             let ended = table_input.ends.is_some_and(|ends| ends < complete);
@@ -159,10 +165,11 @@ impl TestInput {
     /// True if every split has given all released rows and was polled again.
     pub fn all_consumed(&self) -> bool {
         let released = self.released.load(Ordering::SeqCst);
-        self.tables.values().all(|table_input| {
+        let is_consumed = |table_input: &Arc<TableInput>| {
             let ends = table_input.ends.is_some_and(|ends| ends < released);
             table_input.progress().iter().all(|given| given.exhausted && (given.ended || !ends))
-        })
+        };
+        self.tables.values().all(is_consumed) && self.values.all_ended()
     }
 }
 

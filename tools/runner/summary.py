@@ -32,7 +32,7 @@ def print_cost(tier: Tier, outcomes: list[Outcome]) -> None:
     tests = sum(len(outcome.job.tests) for outcome in outcomes)
     cpu_seconds = sum(outcome.cpu_seconds for outcome in outcomes)
     print(f"\n== tier {tier}: {cpu_seconds:.0f} CPU s for {tests} {'test' if tests == 1 else 'tests'}")
-    # The budgets are those of the usual depth.
+    # A soak runs more seeds and larger inputs than the budgets allow for.
     if tier not in BUDGETS or os.environ.get("HIGHWATER_SOAK", "0") != "0":
         return
     if excessive := [outcome for outcome in outcomes if outcome.cpu_seconds > BUDGETS[tier] * len(outcome.job.tests)]:

@@ -153,7 +153,7 @@ fn a_first_snapshot_goes_on_behind_the_last_key() {
         "part STRING, id INT, x INT, PRIMARY KEY (part, id) NOT ENFORCED",
         ", 'scan.snapshot.resumable' = 'true'",
     );
-    // An epoch takes one batch, and must last longer than its publishing. Otherwise all is read before the copy has half of the rows.
+    // The long tick throttles the source to the speed of the sink. Otherwise the snapshot ends before the test can interrupt it.
     let folder = folder_with(&format!("SET 'inflight_bytes' = '65536'; {}", copy.replace("'100 ms'", "'1500 ms'")));
     let copied = || server.texts("SELECT CAST(count(*) AS char) FROM t_copy").concat().parse::<u32>().unwrap();
     for (rows, signal) in [(11_000, Signal::SIGKILL), (31_000, Signal::SIGTERM)] {

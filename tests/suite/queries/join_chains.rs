@@ -57,14 +57,11 @@ fn batch(changes: &[(Row, i64)], schema: &SchemaRef) -> Batch {
     Batch::try_new(Arc::clone(schema), schema.fields().iter().map(column).collect()).unwrap()
 }
 
-/// The number of the table that each input of the last join reads. The planner may join them in another order than the query has.
-fn tables_of_inputs(plan: &Plan) -> Vec<usize> {
+/// For each input port of the fused join, the index of its table. Join reordering can make this differ from the order in the query.
+fn tables_by_port(plan: &Plan) -> Vec<usize> {
     let table_of = |(join, side): (usize, usize)| {
-        let mut step = &plan.steps[plan.steps[join].inputs[side].from];
-        while let Some(input) = step.inputs.first() {
-            step = &plan.steps[input.from];
-        }
-        step.name.strip_prefix("source t").unwrap().parse().unwrap()
+        let source = plan.sources_of(plan.steps[join].inputs[side].from).into_iter().next().unwrap();
+        plan.steps[source].name.strip_prefix("source t").unwrap().parse().unwrap()
     };
     plan.join_chain(last_join(plan)).unwrap().inputs.iter().map(|input| table_of(input.edge)).collect()
 }
@@ -73,7 +70,7 @@ fn tables_of_inputs(plan: &Plan) -> Vec<usize> {
 fn run_epoch(plan: &Plan, join: &mut StepOperator, changes: &[Changes]) -> Changes<Vec<Option<i64>>> {
     let mut joined = Output::default();
     assert_eq!(join.inputs.len(), changes.len(), "{}", plan.explain_text());
-    for (port, table) in tables_of_inputs(plan).into_iter().enumerate() {
+    for (port, table) in tables_by_port(plan).into_iter().enumerate() {
         for half in changes[table].chunks(changes[table].len() / 2 + 1) {
             join.operator.on_batch(port, batch(half, &join.inputs[port]), &mut joined).unwrap();
         }

@@ -1,10 +1,10 @@
-//! The program and the tests share one build of each dependency.
+//! Checks that dev-dependencies do not change Cargo's feature unification, which would compile dependencies twice.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Each package that the given kinds of dependencies lead to, with its features.
-fn packages(kinds: &str) -> BTreeSet<String> {
+/// The packages of the dependency graph with their enabled features. `kinds` is the value of `cargo tree --edges`.
+fn resolved_packages(kinds: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--frozen", "--prefix=none", "--format={p} [{f}]", "--edges", kinds])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
@@ -16,7 +16,7 @@ fn packages(kinds: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_dependencies_of_tests_turn_on_no_feature_that_the_program_lacks() {
-    let built_twice = &packages("normal,build") - &packages("normal,build,dev");
+    let built_twice = &resolved_packages("normal,build") - &resolved_packages("normal,build,dev");
     assert!(
         built_twice.is_empty(),
         "{built_twice:?} and their dependents are built again for the tests: turn on the tests' features in Cargo.toml's [dependencies]"

@@ -42,7 +42,7 @@ pub(super) fn of(sql: &str) -> Usage {
                 }
                 let is_copied = is_plain_item && (*next == Token::Comma || is_keyword(next, Keyword::FROM));
                 let is_relation = [Keyword::TABLE, Keyword::INTO].iter().any(|keyword| is_keyword(previous, *keyword));
-                if !is_copied && !is_relation && !is_syntax(previous, word, next) {
+                if !is_copied && !is_relation && !is_statement_keyword(previous, word, next) {
                     usage.computed.insert(name);
                 }
             }
@@ -52,8 +52,8 @@ pub(super) fn of(sql: &str) -> Usage {
     usage
 }
 
-/// True for the keywords that even a plain copy has, where they cannot be the name of a field.
-fn is_syntax(previous: &Token, word: &Word, next: &Token) -> bool {
+/// True if `word` is a keyword of the statement here, and not an identifier. Only the keywords of a pass-through pipeline are covered.
+fn is_statement_keyword(previous: &Token, word: &Word, next: &Token) -> bool {
     match word.keyword {
         _ if *previous == Token::Period => false,
         Keyword::SELECT | Keyword::FROM | Keyword::AS => true,

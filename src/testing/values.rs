@@ -1,7 +1,6 @@
-//! The sources that a test does not replace: the `VALUES` clauses of its pipeline.
+//! Tracks when the `VALUES` sources of a pipeline under test reach their end of input.
 //!
-//! Their rows belong to the first epoch. The clock moves only when the test says, so it has to wait for them as it does for inserted
-//! rows. Otherwise the order in which workers move would decide in which epoch a join with them has its results.
+//! The first epoch stays open until they do. Otherwise the scheduling of workers would decide which epoch their rows fall into.
 
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{Context, Polled, Source, Split, SplitStart};
@@ -10,26 +9,26 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Tells when all `VALUES` clauses have been read.
+/// An end-of-input flag for each `VALUES` source.
 #[derive(Default)]
-pub struct Constants {
+pub struct ValuesProgress {
     has_ended: RefCell<Vec<Arc<AtomicBool>>>,
 }
 
-impl Constants {
-    /// Wraps `source`, which must be bounded and have one split.
+impl ValuesProgress {
+    /// Wraps `source` to record its end of input. It must be bounded and have one split.
     pub fn watch(&self, source: &Arc<dyn Source>) -> Arc<dyn Source> {
         let has_ended = Arc::new(AtomicBool::new(false));
         self.has_ended.borrow_mut().push(Arc::clone(&has_ended));
         Arc::new(WatchedSource { source: Arc::clone(source), has_ended })
     }
 
-    /// Prepares for a run that begins after `complete` epochs. A split that has ended is not opened again.
-    pub fn begin(&self, complete: usize) {
-        self.has_ended.borrow().iter().for_each(|has_ended| has_ended.store(complete > 0, Ordering::SeqCst));
+    /// Resets the flags for a start or a restore. Finished splits are not reopened, so after a restore they stay set.
+    pub fn reset(&self, is_restore: bool) {
+        self.has_ended.borrow().iter().for_each(|has_ended| has_ended.store(is_restore, Ordering::SeqCst));
     }
 
-    pub fn have_ended(&self) -> bool {
+    pub fn all_ended(&self) -> bool {
         self.has_ended.borrow().iter().all(|has_ended| has_ended.load(Ordering::SeqCst))
     }
 }
