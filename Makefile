@@ -121,7 +121,7 @@ sim: ## More simulated runs than CI has: SEEDS=n of them, or SEED=n to see one a
 in_parts := exec python3 -uB tools/release/main.py
 part_options = $(if $(RELEASE_DIR),--folder "$(RELEASE_DIR)") $(if $(PARTS),--parts $(PARTS)) $(WITH)
 
-soak: ## All tests at full depth with fresh seeds, SEEDS=200 for each property, and a server for MINUTES=60; resumes, or runs PARTS=a,b
+soak: ## All tests at full depth with fresh seeds, a minute of further seeds (or SEEDS=n) for each property, and a server for MINUTES=60; resumes, or runs PARTS=a,b
 	@$(if $(filter --list,$(WITH)),true,tools/need.sh test && tools/need.sh release)
 	@$(in_parts) soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEEDS),--seeds $(SEEDS)) $(part_options)
 

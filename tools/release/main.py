@@ -26,7 +26,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--previous", type=Path, help="release: the last release's program (default: it is built)")
     parser.add_argument("--seed", type=int, help="release: the seed of the drill (default: the one that the folder has recorded)")
     parser.add_argument("--minutes", type=int, default=60, help="soak: how long the server runs (default: %(default)s)")
-    parser.add_argument("--seeds", type=int, default=200, help="soak: the seeds for each property (default: %(default)s)")
+    parser.add_argument("--seeds", type=int, help="soak: the seeds for each property (default: 200, or as many as fit in a minute)")
     return parser
 
 

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `HIGHWATER_SOAK=1` | Tests run at their full depth, with fresh seeds. |
 //! | `HIGHWATER_RUNS=n` | The same, and each property is checked with `n` seeds. |
+//! | `HIGHWATER_SECONDS=n` | A property that has had the seeds of a soak draws no further ones after `n` seconds. |
 //! | `HIGHWATER_SEED=n` | Tests use this seed alone, to repeat a failure. |
 
 mod data_files;

@@ -1,6 +1,7 @@
 //! Chooses the seeds of a test and the number of its repetitions.
 
 use std::cell::Cell;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -42,7 +43,15 @@ pub fn seeds(runs: usize) -> impl Iterator<Item = u64> {
         Some(_) => 1,
         None => number("HIGHWATER_RUNS").unwrap_or(depth(runs.div_ceil(SAMPLING), runs)),
     };
-    (0..count).map(|_| seed())
+    let limit = number("HIGHWATER_SECONDS").map_or(Duration::MAX, Duration::from_secs);
+    rounds(count, runs, limit).map(|_| seed())
+}
+
+/// Counts `count` rounds, or fewer if they take longer than `limit`. The first `required` ones have no limit, because a test may
+/// assert that its seeds have covered every case.
+fn rounds(count: u64, required: u64, limit: Duration) -> impl Iterator<Item = u64> {
+    let start = Instant::now();
+    (0..count).take_while(move |&round| round < required || start.elapsed() < limit)
 }
 
 /// Derives a seed from the test's name, which is its thread's. With one constant, all tests that share a generator would get the same input.
@@ -59,6 +68,13 @@ mod tests {
 
     fn fixed_seeds_of(test: &str) -> [u64; 2] {
         thread::Builder::new().name(test.into()).spawn(|| [fixed_seed(), fixed_seed()]).unwrap().join().unwrap()
+    }
+
+    #[test]
+    fn a_time_limit_ends_only_the_rounds_that_are_not_required() {
+        assert_eq!(rounds(200, 3, Duration::MAX).count(), 200);
+        assert_eq!(rounds(200, 3, Duration::ZERO).count(), 3);
+        assert_eq!(rounds(1, 3, Duration::ZERO).count(), 1);
     }
 
     #[test]
