@@ -116,7 +116,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("rustyline::", &["highwater/cli/shell/"]),
     ("prometheus_client::", &["runtime/metrics"]),
     ("SystemTime", &["core/time.rs"]),
-    ("Instant::now", &["core/time.rs", "broker/"]),
+    // The testkit is below core, and limits the real time that a soak takes.
+    ("Instant::now", &["core/time.rs", "broker/", "testkit/sampling.rs"]),
 ];
 
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
