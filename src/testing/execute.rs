@@ -97,6 +97,7 @@ pub fn execute(subject: &Subject, script: &Script, variant: &Variant) -> Result<
         clock.set(moments[epochs.len()]);
         let mut generation = Generation {
             simulation: Simulated::new(plan.clone(), workers, environment)?,
+            store: store.as_ref(),
             rng: &mut rng,
             steps_left: None,
         };
@@ -108,13 +109,17 @@ pub fn execute(subject: &Subject, script: &Script, variant: &Variant) -> Result<
                 Some((_, KillPoint::WithinEpoch(steps))) => Some(steps),
                 _ => None,
             };
-            match generation.complete(epoch as u64, &input, || clock.set(moments[epoch + 1])) {
+            // A restart turns the clock back to the end of the checkpoint's epoch, but processing time resumes no earlier than the
+            // checkpoint's commit. So the commit has to come before the clock moves on.
+            let clock_moves = moments[epoch + 1].wall > moments[epoch].wall;
+            let awaited = checkpoint_before(epoch, interval).filter(|_| clock_moves);
+            match generation.complete(epoch as u64, &input, awaited, || clock.set(moments[epoch + 1])) {
                 Ok(true) => epochs.push(collected.take(subject)?),
                 Ok(false) => break,
                 Err(error) => return Ok(RunResult { epochs, failed: Some(error), restores }),
             }
-            if let (Some((_, KillPoint::AfterEpoch(checkpoint))), Some(store)) = (kill, &store) {
-                generation.commit(store, checkpoint)?;
+            if let Some((_, KillPoint::AfterEpoch(checkpoint))) = kill {
+                generation.commit(checkpoint)?;
                 break;
             }
         }
@@ -149,6 +154,11 @@ fn moments(script: &Script, orders_by_clock: bool) -> Vec<Moment> {
     moments
 }
 
+/// The last epoch before `epoch` that ends with a checkpoint, if one in `interval` does.
+fn checkpoint_before(epoch: usize, interval: u64) -> Option<u64> {
+    (epoch as u64 / interval * interval).checked_sub(1)
+}
+
 /// Moments at which a run of `epochs` epochs is killed: once after a checkpoint if there is one before the end, and once or twice
 /// anywhere.
 fn kill_points(epochs: usize, interval: u64, rng: &mut StdRng) -> Vec<(usize, KillPoint)> {
@@ -156,7 +166,7 @@ fn kill_points(epochs: usize, interval: u64, rng: &mut StdRng) -> Vec<(usize, Ki
     if epochs > 1 {
         let first = usize::try_from(interval - 1).unwrap_or(0).min(epochs - 2);
         let at = rng.random_range(first..epochs - 1);
-        kills.push((at, KillPoint::AfterEpoch(((at as u64 + 1) / interval * interval).checked_sub(1))));
+        kills.push((at, KillPoint::AfterEpoch(checkpoint_before(at + 1, interval))));
     }
     for _ in 0..rng.random_range(1..=2) {
         let steps = 2_u64.pow(rng.random_range(0..KILL_STEPS_LOG_MAX)) + rng.random_range(0..8);
@@ -168,31 +178,33 @@ fn kill_points(epochs: usize, interval: u64, rng: &mut StdRng) -> Vec<(usize, Ki
 /// One generation of the run.
 struct Generation<'a> {
     simulation: Simulated,
+    /// None if the run takes no checkpoints.
+    store: Option<&'a Store>,
     rng: &'a mut StdRng,
     /// Steps until it is killed; None if it is not.
     steps_left: Option<u64>,
 }
 
 impl Generation<'_> {
-    /// Completes `epoch`. `pass` moves the clock once all rows of the epoch are read. False if the run was killed on the way.
-    fn complete(&mut self, epoch: u64, input: &TestInput, pass: impl FnOnce()) -> Result<bool> {
-        if !self.step_until(|_| input.all_consumed())? {
+    /// Completes `epoch`. `pass` moves the clock once all rows of the epoch are read and the checkpoint `awaited` is committed. False if
+    /// the run was killed on the way.
+    fn complete(&mut self, epoch: u64, input: &TestInput, awaited: Option<u64>, pass: impl FnOnce()) -> Result<bool> {
+        if !self.step_until(|_| input.all_consumed())? || !self.commit(awaited)? {
             return Ok(false);
         }
         pass();
         self.step_until(|simulation| simulation.complete() > epoch)
     }
 
-    /// Steps workers until `checkpoint` is committed.
-    fn commit(&mut self, store: &Store, checkpoint: Option<u64>) -> Result<()> {
-        let Some(checkpoint) = checkpoint else { return Ok(()) };
-        self.steps_left = None;
+    /// Steps workers until `checkpoint` is committed. False if the run was killed on the way.
+    fn commit(&mut self, checkpoint: Option<u64>) -> Result<bool> {
+        let (Some(checkpoint), Some(store)) = (checkpoint, self.store) else { return Ok(true) };
         let committed = |simulation: &Simulated| {
             // a restored run may not have made one yet
             let stored = || Some(Log::read(store).ok()?.latest_checkpoint()?.epoch);
             simulation.checkpoint().or_else(stored).is_some_and(|epoch| epoch >= checkpoint)
         };
-        self.step_until(committed).map(drop)
+        self.step_until(committed)
     }
 
     fn step_until(&mut self, done: impl Fn(&Simulated) -> bool) -> Result<bool> {

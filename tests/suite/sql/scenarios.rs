@@ -86,6 +86,21 @@ fn the_rows_of_values_are_in_the_first_epoch_whichever_worker_reads_them() {
     }
 }
 
+#[test]
+fn a_restore_keeps_the_processing_time_of_rows_however_late_its_checkpoint_was_committed() {
+    let sql = "SET 'dialect' = 'flink';
+               CREATE TABLE t (id BIGINT, read_at AS PROCTIME()) WITH ('connector' = 'datagen');
+               CREATE VIEW visits AS SELECT id, COUNT(*) AS n FROM t GROUP BY id, SESSION(read_at, INTERVAL '10' SECOND);
+               ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:10'; INSERT INTO t VALUES (1);
+               ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:15'; INSERT INTO t VALUES (1);
+               ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:24'; ASSERT VIEW visits IS EMPTY;
+               ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:26'; ASSERT VIEW visits IS VALUES (1, 2);";
+    for seed in 0..9 {
+        let outcome = run(Path::new("clock.sql"), sql, seed, 3, &Extensions::new()).unwrap();
+        assert!(outcome.holds() && outcome.cases[0].restores > 0, "{outcome:#?}");
+    }
+}
+
 /// What is wrong with an operator.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
