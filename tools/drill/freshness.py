@@ -33,6 +33,11 @@ class Sample(NamedTuple):
     report: Report | None
 
 
+class Period(NamedTuple):
+    start: float
+    end: float
+
+
 @dataclass(frozen=True)
 class Freshness:
     # These three are of the moment at which the target was most stale.
@@ -58,8 +63,15 @@ def distance(value: float, *bounds: float) -> float:
     return max(min(bounds) - value, value - max(bounds), 0)
 
 
-def compare(samples: list[Sample], produced_at: list[float], *, has_paused_sources: bool) -> Freshness | None:
-    """Returns None if the sink was never in the metrics."""
+def compare(samples: list[Sample], produced_at: list[float], pauses: list[Period]) -> Freshness | None:
+    """Returns None if the sink was never in the metrics.
+
+    `pauses` are the periods in which the sources are known to have paused. At other times, offsets that stand still may as well belong to a
+    slow checkpoint, whose rows have been read.
+    """
+
+    def is_paused(at: float) -> bool:
+        return any(pause.start <= at <= pause.end for pause in pauses)
 
     def age(row: int, at: float) -> float:
         return max(at - produced_at[row], 0) if row < len(produced_at) else 0
@@ -78,14 +90,14 @@ def compare(samples: list[Sample], produced_at: list[float], *, has_paused_sourc
         if sample.report is None:
             continue
         ages = [age(other.first_missing, sample.at) - unread_seconds(other.first_missing, sample.at) for other in (before, sample, after)]
-        if not has_paused_sources:
-            # Offsets are also committed late if a checkpoint is slow. Its rows have been read, so their whole age is time at the sink.
+        if sample.first_missing < len(produced_at) and not is_paused(produced_at[sample.first_missing]):
             ages.append(age(sample.first_missing, sample.at))
         # A row that has been read is committed only with the next checkpoint.
         later = samples[min(bisect_left(samples, sample.at + TOLERANCE_SECONDS, key=lambda other: other.at), len(samples) - 1)]
         # The rows of a checkpoint count as waiting until the target has the last of them.
         complete = max((other.read for other in samples if other.read <= before.first_missing), default=0)
-        rows = (before.read - after.delivered, min(later.read, after.produced) - complete)
+        read = min(later.read, after.produced) if is_paused(sample.at) else after.produced
+        rows = (before.read - after.delivered, read - complete)
         # If the target has moved on meanwhile, the report may be of the later state.
         row = after.first_missing
         found.append(

@@ -10,7 +10,7 @@ from functools import wraps
 
 from delivery import Delivery
 from events import Event
-from freshness import TOLERANCE_SECONDS, Summary, compare
+from freshness import TOLERANCE_SECONDS, Period, Summary, compare
 from on_call import OnCall
 from rig import Rig
 from system import DrillError
@@ -36,7 +36,7 @@ class Incident:
         self.targets = self.delivery.targets
         self.expected_attempts = 1
         self.rows_written_twice = 0
-        self.has_paused_sources = False
+        self.pauses: list[Period] = []
         # The targets whose readers are held up by another writer. Highwater has delivered their rows.
         self.hidden: list[Target] = []
 
@@ -77,9 +77,10 @@ class Incident:
 
     def expect_paused_sources(self, seconds: float) -> None:
         """Waits for `seconds`, in which at least nine tenths of the new rows must stay in Kafka, and count as lag."""
-        self.has_paused_sources = True
+        started = time.monotonic()
         before = {target: samples[-1] for target, samples in self.delivery.samples.items()}
         self.wait(seconds)
+        self.pauses.append(Period(started, time.monotonic()))
 
         def has_read_on(target: Target) -> bool:
             first, last = before[target], self.delivery.samples[target][-1]
@@ -136,7 +137,7 @@ class Incident:
 
     def judge_reports(self, target: Target, store_bytes: int) -> None:
         samples = self.delivery.samples[target]
-        freshness = compare(samples, self.delivery.produced_at, has_paused_sources=self.has_paused_sources)
+        freshness = compare(samples, self.delivery.produced_at, self.pauses)
         reports = [sample.report for sample in samples if sample.report]
         if freshness is None or len(reports) < len(samples) / 2:
             self.on_call.record(f"found {target.table} in only {len(reports)} of {len(samples)} scrapes of the metrics")
