@@ -53,8 +53,7 @@ class Brokers:
         self.admin = AdminClient(self.client_config)
 
     def script(self, *arguments: object) -> None:
-        env = {"HW_KAFKA_JAVA_OPTS": "-XX:+UseSerialGC -XX:TieredStopAtLevel=1", **os.environ}
-        run(ROOT / "tools/kafka/kafka.sh", *arguments, "--dir", self.folder, "--timeout", TIMEOUT_SECONDS, env=env)
+        run(ROOT / "tools/kafka/kafka.sh", *arguments, "--dir", self.folder, "--timeout", TIMEOUT_SECONDS)
 
     def start(self) -> None:
         options = f"--nodes {len(self.nodes)} --port {self.first_port} --auth sasl_tls --heap 384m --watch-pid {os.getpid()}"
