@@ -374,7 +374,9 @@ impl Analyzer<'_> {
         if self.0.epoch.is_none() || last < patience || !open.iter().all(|split| split.caught_up) {
             return None;
         }
-        let windowed = open.iter().any(|split| self.is_awaited(split.source));
+        let follows_clock =
+            |source: usize| matches!(self.0.steps[source].release, Release::Source { follows_clock: true, .. });
+        let windowed = open.iter().any(|split| self.is_awaited(split.source) && !follows_clock(split.source));
         let tail = if windowed { ", and open windows close only when later ones come" } else { "" };
         let text = match self.0.splits.is_empty() {
             true => "no rows come: its tables have no files or partitions".to_owned(),

@@ -294,6 +294,18 @@ fn no_split_is_reported_without_input() {
 }
 
 #[test]
+fn windows_that_close_by_the_clock_are_not_said_to_wait_for_rows() {
+    let quiet = |facts: &mut Facts| {
+        facts.splits.iter_mut().for_each(|split| split.silent = 30.0);
+        facts.steps[0].release =
+            Release::Source { table: "words".to_owned(), timed: true, idle_timeout: Some(60.0), follows_clock: true };
+    };
+    let causes = check(quiet, &[Reason::NoRows]);
+    assert!(!causes[0].text.contains("windows"), "{causes:?}");
+    assert_eq!(causes[0].help.as_deref(), Some("look at the producers of its tables"));
+}
+
+#[test]
 fn step_behind_its_inputs_is_reported_as_slow() {
     let late = |facts: &mut Facts, step: usize| {
         for step in &mut facts.steps[step..] {
