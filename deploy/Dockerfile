@@ -1,4 +1,4 @@
-# docker build -f deploy/Dockerfile -t highwater:0.5.0 .
+# docker build -f deploy/Dockerfile -t highwater:0.6.0 .
 FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -71,7 +71,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: highwater, app.kubernetes.io/instance: "highwater" }
       containers:
         - name: server
-          image: "REGISTRY/highwater:0.5.0"
+          image: "REGISTRY/highwater:0.6.0"
           args:
             - server
             - --listen=0.0.0.0

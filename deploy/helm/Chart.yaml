@@ -1,5 +1,5 @@
 apiVersion: v2
 name: highwater
 description: A cluster of Highwater servers with a bucket as its store
-version: 0.5.0
-appVersion: 0.5.0
+version: 0.6.0
+appVersion: 0.6.0
