@@ -351,6 +351,7 @@ fn write_instead_of_serving(plan: &mut Plan, view: &str) {
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
         always_backfills: false,
+        is_shared: false,
     });
 }
 

@@ -245,6 +245,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
         always_backfills: false,
+        is_shared: false,
     };
     Plan { settings, steps: vec![read, step("sink moved", Action::Sink(sink), vec![input])].into(), ..Plan::default() }
 }

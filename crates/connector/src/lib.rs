@@ -1116,6 +1116,14 @@ pub const BACKFILL: OptionSpec = OptionSpec::writing(
     "whether a newly added sink without a key is backfilled only if its target is new and empty, or always",
 );
 
+/// Says that the target of a sink has other writers, whose rows and markers are no reason to refuse it.
+pub const SHARED: OptionSpec = OptionSpec::writing(
+    "sink.shared",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether other pipelines or programs are meant to write the same target",
+);
+
 /// The options that tables of all connectors have.
 pub const TABLE_OPTIONS: &[&OptionSpec] = &[
     &CONNECTOR,
@@ -1127,6 +1135,7 @@ pub const TABLE_OPTIONS: &[&OptionSpec] = &[
     &bad::MAX_SHARE,
     &DELIVERY,
     &BACKFILL,
+    &SHARED,
 ];
 
 impl ConnectorSpec {

@@ -878,6 +878,8 @@ pub struct SinkStep {
     pub delivery: Delivery,
     /// True if it gets its past although its target may have rows: see [`BACKFILL`](highwater_connector::BACKFILL).
     pub always_backfills: bool,
+    /// True if its target is meant to have other writers: see [`SHARED`](highwater_connector::SHARED).
+    pub is_shared: bool,
 }
 
 impl SinkStep {

@@ -7,7 +7,7 @@ use crate::planner::{Planner, Target, connector_name};
 use crate::text::OnConflict;
 use crate::text::settings::Dialect;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
-use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
+use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, SHARED, Sink, SinkInput};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId, may_move_keys, stateless_inputs, upstream};
 use std::sync::Arc;
@@ -112,6 +112,7 @@ impl Planner<'_> {
             key_trusted: table.key_trusted,
             delivery,
             always_backfills: table.options.choice(&BACKFILL)? == "always",
+            is_shared: table.options.flag(&SHARED)?,
         };
         if sink.replaces_by_key() && table.options.is_given(&BACKFILL) {
             let wrong = table
