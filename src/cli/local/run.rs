@@ -33,10 +33,10 @@ use highwater_checkpoint::store::Store;
 use highwater_checkpoint::worked::VersionDigest;
 use highwater_connector::Context;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::fail;
 use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, Epoch, PollInterval, Rewind, SystemClock};
 use highwater_core::tls::Tls;
+use highwater_core::{fail, loopback};
 use highwater_functions::python::preload;
 use highwater_plan::{Connectors, Plan, Settings};
 use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
@@ -86,9 +86,12 @@ pub struct Arguments {
     /// File with the secret that the processes share, as 64 hex digits; alternatively set HIGHWATER_MESH_SECRET
     #[arg(long, value_name = "FILE", requires = "hosts")]
     secret_file: Option<PathBuf>,
-    /// Encrypt connections between machines, using ca.pem, cert.pem and key.pem in this directory
+    /// Encrypt connections between machines, using ca.pem, cert.pem and key.pem in this directory; required beyond loopback
     #[arg(long, value_name = "DIR", requires = "hosts")]
     tls: Option<PathBuf>,
+    /// Send rows between machines without TLS, so that anyone on the network can read and change them
+    #[arg(long, requires = "hosts", conflicts_with = "tls")]
+    insecure: bool,
     /// Time to wait for the other processes to connect
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     connect_timeout: Duration,
@@ -491,6 +494,9 @@ fn join(
     }
     if let Some(file) = &arguments.hosts {
         let addresses = read_hosts(file)?;
+        if tls.is_none() && !arguments.insecure {
+            refuse_beyond_loopback(addresses.iter().chain(&arguments.bind))?;
+        }
         let secret = Secret::load(arguments.secret_file.as_deref())?.ok_or_else(missing)?;
         let first = arguments.process.unwrap_or_default();
         if processes > 1 && processes > addresses.len().saturating_sub(first) {
@@ -533,6 +539,14 @@ fn join(
     let mesh = connect(secret, 0, processes, rendezvous.unless(move || watched.failure()))
         .map_err(|error| children.explain_start(error))?;
     Ok((Workers::Mesh(mesh), ProcessRole::Parent(children)))
+}
+
+/// Refuses `addresses` for connections in clear text, unless all are on loopback.
+fn refuse_beyond_loopback<'a>(mut addresses: impl Iterator<Item = &'a String>) -> Result<()> {
+    let is_local = |address: &str| address.rsplit_once(':').is_some_and(|(host, _)| loopback::is_loopback(host));
+    let Some(address) = addresses.find(|address| !is_local(address)) else { return Ok(()) };
+    Err(Error::invalid(format!("{address} is not a loopback address, so --hosts needs --tls"))
+        .help("`highwater server certs` creates its files; --insecure sends the rows unencrypted"))
 }
 
 /// The host of `bind` with the port of `address`.

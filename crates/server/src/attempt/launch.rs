@@ -134,9 +134,11 @@ impl Server {
             &own.workers.to_string(),
         ]);
         command.args(["--bind", &SocketAddr::new(self.network.listen, port).to_string()]);
-        if let Some(tls) = &self.network.tls {
-            command.arg("--tls").arg(tls.folder());
-        }
+        match &self.network.tls {
+            Some(tls) => command.arg("--tls").arg(tls.folder()),
+            // the server itself listens on loopback, or was started with this flag
+            None => command.arg("--insecure"),
+        };
         // each attempt gets a secret that is valid for no other
         let secret = blake3::hash(format!("{} {}", self.mesh_secret.reveal(), open.record).as_bytes());
         command.env(SECRET_ENV, secret.to_hex().as_str());
