@@ -56,6 +56,8 @@ class Aws:
         self.lifetime = 3600
         self.keys: dict[str, Key] = {}
         self.has_instance_role = True
+        # The number of requests for which the token service cannot reach the issuer of a web identity.
+        self.issuer_outages = 0
         # The paths that the metadata services were asked for, and the principals that have listed a bucket.
         self.metadata_requests: list[str] = []
         self.readers: list[str] = []
@@ -128,6 +130,9 @@ class Aws:
         action, role = form["Action"], form["RoleArn"].rpartition("/")[2]
         if action == "AssumeRole":
             caller = self.verify_headers(request, "sts").principal.partition("/")[0]
+        elif self.issuer_outages:
+            self.issuer_outages -= 1
+            return 400, "<ErrorResponse><Error><Code>IDPCommunicationError</Code><Message>no answer</Message></Error></ErrorResponse>"
         else:
             caller = "web" if form["WebIdentityToken"] == WEB_TOKEN else ""
         if role == "forbidden" or not caller:

@@ -94,6 +94,43 @@ class Aws(CredentialsRig):
         self.assertEqual(self.reader(STORE, AWS_PROFILE="admin"), "admin/highwater/ann/x1")
 
 
+class AwsWithoutMachine(CredentialsRig):
+    def setUp(self):
+        super().setUp()
+        self.environment["AWS_EC2_METADATA_DISABLED"] = "true"
+
+    def test_a_program_may_be_named_in_the_credentials_file(self):
+        self.write_profiles()
+        self.write(".aws/credentials", f"[default]\ncredential_process = /bin/cat {self.folder}/printed.json\n")
+        self.assertEqual([self.reader(TABLE), self.reader(STORE)], ["printed", "printed"])
+
+    def test_a_profile_of_aws_login_is_refused_with_a_way_to_use_it(self):
+        self.write(".aws/config", f"[default]\nlogin_session = {ACCOUNT}:user/ann\n")
+        self.assertRegex(self.reader(TABLE), "aws login.*export-credentials --profile default")
+
+    def test_an_outage_of_the_issuer_is_retried_and_not_blamed_on_the_trust_policy(self):
+        self.aws.issuer_outages = 1
+        [target] = self.check(TABLE, **self.web_identity)
+        self.assertEqual(target["failures"], "")
+        self.aws.issuer_outages = 1000
+        failure = self.reader(TABLE, **self.web_identity)
+        self.assertIn("IDPCommunicationError", failure)
+        self.assertNotIn("trust policy", failure)
+
+    def test_variables_and_profiles_name_the_token_service(self):
+        sts = self.environment.pop("AWS_ENDPOINT_URL_STS")
+        self.environment["AWS_ENDPOINT_URL_S3"] = self.environment.pop("AWS_ENDPOINT_URL")
+        principal = "irsa/WebIdentitySession/web"
+        self.assertEqual(self.reader(TABLE, AWS_ENDPOINT_URL=sts, **self.web_identity), principal)
+        for settings in (f"endpoint_url = {sts}", f"services = own\n[services own]\nsts =\n  endpoint_url = {sts}"):
+            self.write(".aws/config", f"[default]\n{settings}\n")
+            self.assertEqual(self.reader(TABLE, **self.web_identity), principal)
+
+    def test_a_bucket_is_at_the_endpoint_of_the_profile_that_has_its_keys(self):
+        self.write(".aws/config", f"[default]\nendpoint_url = {self.environment.pop('AWS_ENDPOINT_URL')}\n{self.aws.user('ann').profile()}")
+        self.assertEqual([self.reader(TABLE), self.reader(STORE)], ["ann", "ann"])
+
+
 class OtherClouds(CredentialsRig):
     def federation(self, source):
         recipe = {"type": "external_account", "audience": "pool", "subject_token_type": "urn:ietf:params:oauth:token-type:jwt"}

@@ -4,6 +4,7 @@
 //! options ─▶ Identity ─ places ─▶ keys, perhaps of an assumed role ─ signing ─▶ a signed request, or a token to log in with
 //! ```
 
+mod endpoints;
 mod places;
 mod signing;
 
@@ -260,9 +261,10 @@ impl Identity {
             return Ok(keys);
         }
         // An identity stays with the place that has worked, so that an outage of that place cannot change who it is.
-        let fetch = |former: Option<&(AwsCredentials, Place)>| match former {
-            Some((_, place)) => self.fetch(std::slice::from_ref(place)),
-            None => self.fetch(&self.places()?),
+        let identity = self.clone();
+        let fetch = move |former: Option<(AwsCredentials, Place)>| match former {
+            Some((_, place)) => identity.fetch(&[place]),
+            None => identity.fetch(&identity.places()?),
         };
         CACHES.get(self, fetch).map(announced)
     }
@@ -290,8 +292,7 @@ fn default_region(profile: Option<&str>) -> Option<String> {
 }
 
 fn read_region(options: &Options, host: &str, profile: Option<&str>) -> Result<String> {
-    // b-1.shop.abc123.c2.kafka.eu-west-1.amazonaws.com:9098, or shop.abc123.eu-west-1.rds.amazonaws.com
-    let in_name = host.split_once(".amazonaws.com").and_then(|(host, _)| host.rsplit('.').find(|part| *part != "rds"));
+    let in_name = endpoints::region_in_host(host);
     match options.text(&REGION).or(in_name).map(str::to_owned).or_else(|| default_region(profile)) {
         Some(region) if is_region(&region) => Ok(region),
         Some(_) => Err(options.wrong(&REGION, "it is not the name of a region").help("write one such as 'eu-west-1'")),
@@ -302,14 +303,4 @@ fn read_region(options: &Options, host: &str, profile: Option<&str>) -> Result<S
 /// True if `text` can be the name of a region, and so a part of a host's name.
 fn is_region(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
-}
-
-/// The URL of `service` in `region`, unless the variable `AWS_ENDPOINT_URL_<SERVICE>` has another.
-pub(crate) fn endpoint(host: &Host, service: &str, region: &str) -> Result<String> {
-    if !is_region(region) {
-        return Err(Error::invalid(format!("'{region}' is not the name of a region")));
-    }
-    let suffix = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-    let configured = host.variable(&format!("AWS_ENDPOINT_URL_{}", service.to_ascii_uppercase()));
-    Ok(configured.unwrap_or_else(|| format!("https://{service}.{region}.{suffix}")))
 }

@@ -157,23 +157,28 @@ impl Identity {
 
     /// The current token for `scope`. May block until a service answers.
     pub fn token(&self, scope: &'static str) -> Result<Token> {
-        // An identity stays with the place that has worked, so that an outage of that place cannot change who it is.
-        let fetch = |former: Option<&(Token, bool)>| {
-            let (token, is_of_machine) = match former.map(|(_, is_of_machine)| *is_of_machine) {
-                Some(true) => (self.ask_machine(scope)?, true),
-                None if self.asks_machine_first() => {
-                    check_instance_permission()?;
-                    match self.ask_machine(scope) {
-                        Err(_) if self.file()?.is_some() => (self.ask_by_file(scope)?, false),
-                        asked => (asked?, true),
-                    }
-                }
-                _ => (self.ask_by_file(scope)?, false),
-            };
-            cloud::announce("google", &token.name);
-            Ok(Issued { expiry: token.expiry, name: token.name.clone(), value: (token, is_of_machine) })
-        };
+        let identity = self.clone();
+        let fetch =
+            move |former: Option<(Token, bool)>| identity.fetch(scope, former.map(|(_, is_of_machine)| is_of_machine));
         CACHES.get(&(self.clone(), scope), fetch).map(|issued| issued.value.0)
+    }
+
+    /// A new token, and whether the machine has given it. `was_of_machine` tells that of the former one.
+    fn fetch(&self, scope: &str, was_of_machine: Option<bool>) -> Result<Issued<(Token, bool)>> {
+        // An identity stays with the place that has worked, so that an outage of that place cannot change who it is.
+        let (token, is_of_machine) = match was_of_machine {
+            Some(true) => (self.ask_machine(scope)?, true),
+            None if self.asks_machine_first() => {
+                check_instance_permission()?;
+                match self.ask_machine(scope) {
+                    Err(_) if self.file()?.is_some() => (self.ask_by_file(scope)?, false),
+                    asked => (asked?, true),
+                }
+            }
+            _ => (self.ask_by_file(scope)?, false),
+        };
+        cloud::announce("google", &token.name);
+        Ok(Issued { expiry: token.expiry, name: token.name.clone(), value: (token, is_of_machine) })
     }
 
     /// As [`Identity::token`]; none if that would block.

@@ -110,7 +110,12 @@ fn aws_identity() -> aws::Identity {
 
 fn s3_builder() -> Result<AmazonS3Builder> {
     let identity = aws_identity();
-    Ok(AmazonS3Builder::from_env().with_region(identity.region()).with_credentials(buckets::for_s3(identity)?))
+    let mut builder = AmazonS3Builder::from_env();
+    let has_endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint).is_some();
+    if let Some(url) = identity.s3_endpoint_of_profile().filter(|_| !has_endpoint) {
+        builder = builder.with_endpoint(url);
+    }
+    Ok(builder.with_region(identity.region()).with_credentials(buckets::for_s3(identity)?))
 }
 
 fn google_builder() -> GoogleCloudStorageBuilder {

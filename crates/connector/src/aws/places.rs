@@ -8,10 +8,10 @@
 //!
 //! AWS's own tools ask a profile before the instance. The store cannot, because an upgrade must not change its identity.
 
-use super::{AwsCredentials, Identity, Role, endpoint};
+use super::{AwsCredentials, Identity, Role};
 use crate::Secret;
 use crate::cloud::{Host, Issued, check_instance_permission};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use reqsign_aws_v4::{
     AssumeRoleCredentialProvider, AssumeRoleWithWebIdentityCredentialProvider, Credential, ECSCredentialProvider,
     IMDSv2CredentialProvider, ProcessCredentialProvider, Profile, RequestSigner, SSOCredentialProvider, SharedConfig,
@@ -26,8 +26,8 @@ use tracing::warn;
 const PROFILES_MAX: usize = 8;
 
 /// The settings of which a profile with credentials has at least one.
-const PROFILE_LOGINS: [&str; 5] =
-    ["aws_access_key_id", "role_arn", "sso_session", "sso_start_url", "credential_process"];
+const PROFILE_LOGINS: [&str; 6] =
+    ["aws_access_key_id", "role_arn", "sso_session", "sso_start_url", "credential_process", "login_session"];
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +45,10 @@ type Found = Issued<AwsCredentials>;
 
 /// The profile called `name`, or else that of `AWS_PROFILE`. It has no settings if it does not exist, or if its files are forbidden.
 pub(super) fn load_profile(host: &Host, name: Option<&str>) -> Result<Profile> {
-    let config = name.into_iter().fold(SharedConfig::new(), SharedConfig::with_profile);
+    load_settings(host, &name.into_iter().fold(SharedConfig::new(), SharedConfig::with_profile))
+}
+
+pub(super) fn load_settings(host: &Host, config: &SharedConfig) -> Result<Profile> {
     // only files are read, so nothing waits
     match pin!(config.load(&host.context())).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(loaded) => {
@@ -235,8 +238,18 @@ impl Identity {
             );
             return found.map_err(|error| error.help(format!("log in again: aws sso login --profile {name}")));
         }
+        let Some(command) = text("credential_process") else {
+            if text("login_session").is_none() {
+                return Err(Error::invalid(format!("the AWS profile '{name}' has no credentials")).external());
+            }
+            let error =
+                Error::invalid(format!("the AWS profile '{name}' is one of `aws login`, which is not supported"));
+            return Err(error.help(format!(
+                "use another profile, with credential_process = aws configure export-credentials --profile {name} --format process"
+            )));
+        };
         self.provided(
-            &ProcessCredentialProvider::new().with_profile(name),
+            &ProcessCredentialProvider::new().with_command(command),
             format!("the credential_process of profile '{name}'"),
         )
     }
@@ -250,19 +263,19 @@ impl Identity {
         let service = AssumeRoleCredentialProvider::new(role.arn.clone(), signer)
             .with_role_session_name(role.session.clone().unwrap_or_else(|| "highwater".to_owned()))
             .with_region(region.to_owned())
-            .with_sts_endpoint(endpoint(&self.host, "sts", region)?);
+            .with_sts_endpoint(self.endpoint("sts", region)?);
         let service = role.external_id.iter().cloned().fold(service, AssumeRoleCredentialProvider::with_external_id);
         let found = self.provided(&service, format!("the role {}, assumed with {}", role.arn, source.name));
-        found.map_err(|error| error.help("the role's trust policy must let that identity sts:AssumeRole"))
+        found.map_err(|error| advise(error, "the role's trust policy must let that identity sts:AssumeRole"))
     }
 
     fn assume_with_token(&self, file: &str, role: &Role) -> Result<Found> {
         let region = role.region.as_deref().unwrap_or(&self.region);
         let service = AssumeRoleWithWebIdentityCredentialProvider::with_config(role.arn.clone(), file.into())
             .with_role_session_name(role.session.clone().unwrap_or_else(|| "WebIdentitySession".to_owned()))
-            .with_sts_endpoint(endpoint(&self.host, "sts", region)?);
+            .with_sts_endpoint(self.endpoint("sts", region)?);
         let found = self.provided(&service, format!("the role {}, assumed with a web identity", role.arn));
-        found.map_err(|error| error.help("the role's trust policy must accept the token's issuer and subject"))
+        found.map_err(|error| advise(error, "the role's trust policy must accept the token's issuer and subject"))
     }
 
     fn provided(&self, provider: &impl ProvideCredential<Credential = Credential>, name: String) -> Result<Found> {
@@ -274,6 +287,14 @@ impl Identity {
         };
         checked(Issued { value, expiry: found.expires_in.map(|time| time.as_second() * 1_000_000), name })
     }
+}
+
+/// Adds advice to an error of the token service: `for_refusal`, unless it is an outage.
+fn advise(error: Error, for_refusal: &str) -> Error {
+    if error.kind() == ErrorKind::Unavailable {
+        return error.help("check that AWS STS can be reached, and that it can reach the issuer of a web identity");
+    }
+    error.help(for_refusal)
 }
 
 /// Keys that are written down in `origin`.

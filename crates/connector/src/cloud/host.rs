@@ -32,6 +32,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 const RETRY: RetryPolicy = RetryPolicy { retries: 1, retry_after_max: Duration::ZERO };
 
+/// AWS STS could not reach the issuer of a web identity. That passes, but the library takes it for a refusal.
+const ISSUER_UNREACHABLE: &str = "<Code>IDPCommunicationError</Code>";
+
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
@@ -139,6 +142,12 @@ impl Host {
             && let Some(more) = response.chunk().await.map_err(unanswered)?
         {
             body.extend_from_slice(&more);
+        }
+        if status.is_client_error() && String::from_utf8_lossy(&body).contains(ISSUER_UNREACHABLE) {
+            return Err(Failure::Transient(
+                format!("{place}: IDPCommunicationError: the token's issuer did not answer"),
+                None,
+            ));
         }
         let mut whole = http::Response::new(Bytes::from(if is_of_role { with_code(body) } else { body }));
         *whole.status_mut() = status;

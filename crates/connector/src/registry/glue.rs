@@ -1,9 +1,8 @@
 //! The requests of AWS Glue's schema registry. A version of a schema has a UUID, and no number; a subject is called a schema there.
 
 use super::{REQUEST_TIMEOUT, RETRY, parse_guid, read_body};
-use crate::aws::{self, Identity};
+use crate::aws::Identity;
 use crate::certificates::Authorities;
-use crate::cloud::Host;
 use crate::retry::Failure;
 use bytes::Bytes;
 use highwater_core::error::{Error, Result};
@@ -41,8 +40,9 @@ impl Glue {
     /// The registry `name`, at `url` if that is not AWS's own address.
     pub(super) fn new(name: &str, identity: Identity, url: Option<Url>, authorities: Authorities) -> Result<Self> {
         let own = || -> Result<Url> {
-            let url = aws::endpoint(&Host::default(), "glue", identity.region())?;
-            Url::parse(&url).map_err(|error| Error::invalid(format!("AWS_ENDPOINT_URL_GLUE is not a URL: {error}")))
+            let url = identity.endpoint("glue", identity.region())?;
+            Url::parse(&url)
+                .map_err(|error| Error::invalid(format!("the configured endpoint of Glue is not a URL: {error}")))
         };
         Ok(Glue {
             name: name.to_owned(),

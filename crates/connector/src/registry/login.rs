@@ -8,6 +8,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Micros, SystemClock};
 use openssl::pkey::PKey;
 use reqwest::{ClientBuilder, Identity, RequestBuilder};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{CA_CERTIFICATE, PASSWORD, USERNAME};
@@ -94,7 +95,7 @@ enum Method {
     None,
     Basic { username: String, password: Option<Secret> },
     Token(Secret),
-    OAuth(TokenEndpoint, Credentials),
+    OAuth(Arc<TokenEndpoint>, Credentials),
 }
 
 #[derive(Clone, PartialEq)]
@@ -128,7 +129,7 @@ impl Login {
                 let endpoint = TokenEndpoint::new(&url, Authorities::read(options, CA_CERTIFICATE.under(prefix)));
                 let endpoint = endpoint.map_err(|error| options.value_error(TOKEN_URL.under(prefix), error))?;
                 Method::OAuth(
-                    endpoint,
+                    Arc::new(endpoint),
                     Credentials { url, id: needed(&CLIENT_ID)?, secret: needed(&CLIENT_SECRET)?, scope: text(&SCOPE) },
                 )
             }
@@ -172,7 +173,10 @@ impl Login {
                 return Ok(request.basic_auth(username, password.as_ref().map(Secret::reveal).transpose()?));
             }
             Method::Token(token) => token.reveal()?.trim().to_owned(),
-            Method::OAuth(endpoint, credentials) => TOKENS.get(credentials, |_| credentials.fetch(endpoint))?.value,
+            Method::OAuth(endpoint, credentials) => {
+                let (endpoint, client) = (Arc::clone(endpoint), credentials.clone());
+                TOKENS.get(credentials, move |_| client.fetch(&endpoint))?.value
+            }
         };
         Ok(self.headers.iter().fold(request.bearer_auth(token), |request, (name, value)| request.header(*name, value)))
     }

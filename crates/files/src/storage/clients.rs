@@ -159,6 +159,9 @@ impl ClientSettings {
             builder = builder.with_skip_signature(true);
         } else {
             let identity = self.aws_identity()?;
+            if let Some(url) = identity.s3_endpoint_of_profile().filter(|_| !config.contains_key("endpoint")) {
+                config.insert("endpoint", checked("endpoint", url)?);
+            }
             builder = builder.with_region(identity.region()).with_credentials(buckets::for_s3(identity)?);
         }
         if self.option(&S3_PATH_STYLE)?.as_deref() == Some("false") {
