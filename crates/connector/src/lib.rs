@@ -31,6 +31,7 @@ pub mod passwords;
 pub mod pause;
 pub mod pins;
 pub mod probe;
+pub mod redirects;
 pub mod refusals;
 pub mod replacement;
 pub mod request_size;
