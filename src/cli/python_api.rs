@@ -118,7 +118,7 @@ fn answer(request: Request, frames: &[Batch], started: &mut Option<Pipeline>, kn
 /// Starts `plan` without checkpoints, with the broker `embedded` if it needs that.
 fn start(mut plan: Plan, workers: usize) -> Result<(Running, Option<Broker>)> {
     (plan.settings.checkpoint_store, plan.settings.checkpoint_interval) = (None, None);
-    let config = broker::Config { listen: "127.0.0.1:0".into(), ..broker::Config::default() };
+    let config = broker::Config::embedded();
     let broker = plan.needs_embedded_broker().then(|| Broker::start(config)).transpose()?;
     let environment = Environment {
         embedded_broker: broker.as_ref().map(Broker::address),

@@ -2,6 +2,7 @@
 
 pub(super) mod credentials;
 mod footprint;
+mod homes;
 pub(super) mod inspect;
 pub(super) mod network;
 
@@ -13,6 +14,7 @@ use highwater_builtin::extensions::Extensions;
 use highwater_connector::options;
 use highwater_core::access::{Policy, resolve};
 use highwater_core::error::{Error, Result};
+use highwater_core::private;
 use highwater_core::time::{Clock, SystemClock};
 use highwater_plan::Connectors;
 use highwater_runtime::process::memory::container_limit;
@@ -85,7 +87,7 @@ fn parse_memory_limit(text: &str) -> Result<u64, &'static str> {
 /// The files and variables that definitions may name.
 #[derive(Debug, Args)]
 struct AccessArguments {
-    /// A directory below which pipelines may read and write files; may be repeated [default: the current one, unless it is /]
+    /// A directory below which pipelines may read and write files; may be repeated [default: the current one, unless it is /; in a home folder, without hidden files]
     #[arg(long, value_name = "DIR", help_heading = "Access of pipelines")]
     files: Vec<PathBuf>,
     /// A directory for ${file:…} and TLS keys, which no table may read or write; may be repeated
@@ -113,7 +115,7 @@ impl AccessArguments {
             paths.iter().map(find).collect()
         };
         let mut files = existing("--files", &self.files)?;
-        if files.is_empty() {
+        if self.files.is_empty() {
             // service managers start programs in the root directory
             files.extend(std::env::current_dir().ok().filter(|current| current.parent().is_some()));
         }
@@ -128,10 +130,11 @@ impl AccessArguments {
         private.extend(xdg_folder("XDG_CONFIG_HOME", ".config").and_then(|folder| resolve(&folder).ok()));
         private.extend(std::env::current_exe().ok());
         Ok(Policy {
+            refuses_hidden: self.files.is_empty() && files.iter().any(|current| homes::has_home(current)),
             files,
             secrets: existing("--secrets", &self.secrets)?,
             private,
-            cluster: network.cluster_files(),
+            cluster: network.cluster_files(directory),
             variables: self.env.clone(),
             python: self.python.as_deref().map(interpreter).transpose()?,
             read_only: false,
@@ -152,15 +155,20 @@ pub fn run(arguments: Arguments, extensions: &Extensions) -> Result<()> {
     // each pipeline takes about eight descriptors
     highwater_core::open_files::raise_limit();
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-    let network = arguments.network.open(arguments.store.as_deref())?;
+    arguments.network.check(arguments.store.as_deref())?;
     let no_home = || Error::invalid("there is no home directory for the server's data").help("--dir names a folder");
+    let is_own_directory = arguments.dir.is_none();
     let directory = arguments.dir.or_else(|| xdg_folder("XDG_STATE_HOME", ".local/state")).ok_or_else(no_home)?;
     let cannot = |path: &Path, error: std::io::Error| {
         Error::unavailable(format!("{}: {error}", path.display())).help("--dir names another folder").caused_by(error)
     };
-    std::fs::create_dir_all(&directory).map_err(|error| cannot(&directory, error))?;
+    private::create_folder(&directory).map_err(|error| cannot(&directory, error))?;
+    if is_own_directory {
+        private::restrict(&directory);
+    }
     // pipelines run in other directories
     let directory = directory.canonicalize().map_err(|error| cannot(&directory, error))?;
+    let network = arguments.network.open(&directory)?;
     let store = match arguments.store {
         None => directory.join("store").display().to_string(),
         Some(url) if url.contains("://") => url,
@@ -206,7 +214,8 @@ pub fn run(arguments: Arguments, extensions: &Extensions) -> Result<()> {
     api::serve(Arc::clone(&server), vocabulary, listener, arguments.max_connections.into())?;
     tracing::info!("server at {address}, store in {}", places.store);
     for root in &places.policy.files {
-        tracing::info!("pipelines may use files below {}", root.display());
+        let except = if places.policy.refuses_hidden { ", except hidden ones" } else { "" };
+        tracing::info!("pipelines may use files below {}{except}", root.display());
     }
     supervisor::run(server, &notifications)
 }

@@ -42,6 +42,7 @@ pub mod wire;
 #[cfg(doc)]
 use highwater_core::error::ErrorKind;
 use highwater_core::error::{Error, Result};
+use highwater_core::loopback::Peer;
 use protocol::ErrorCode;
 use server::Server;
 use std::fs::File;
@@ -72,6 +73,8 @@ pub struct Config {
     pub request_bytes_max: usize,
     /// Sync to disk before each response. Without it, a power cut may lose acknowledged records; a killed process does not.
     pub fsync: bool,
+    /// Close the connections of accounts other than this process's and root, if the system can tell them apart.
+    pub owner_only: bool,
 }
 
 impl Default for Config {
@@ -84,11 +87,17 @@ impl Default for Config {
             connections_max: 256,
             request_bytes_max: 16 << 20,
             fsync: false,
+            owner_only: false,
         }
     }
 }
 
 impl Config {
+    /// The broker called `embedded`, which serves only the pipelines of its own account, on any free port.
+    pub fn embedded() -> Config {
+        Config { listen: "127.0.0.1:0".into(), owner_only: true, ..Config::default() }
+    }
+
     /// Size limit of a record batch, in bytes: it must fit a request and leave the memory limit room for others.
     fn batch_bytes_max(&self) -> usize {
         self.request_bytes_max.min(self.memory_limit / 4)
@@ -229,7 +238,9 @@ fn accept(server: &Arc<Server>, listener: &TcpListener) {
         let stream = Arc::new(stream);
         let (serving, served) = (server.clone(), stream.clone());
         let thread = spawn("broker-connection", move || {
-            serving.serve(&served);
+            if !serving.config.owner_only || served.try_clone().is_ok_and(|copy| Peer::of(copy) != Peer::Stranger) {
+                serving.serve(&served);
+            }
             // `stream` keeps the socket open until the next connection comes: close it now, so that the peer need not wait.
             let _ = served.shutdown(Shutdown::Both);
         });

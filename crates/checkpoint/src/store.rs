@@ -9,6 +9,7 @@ mod faults;
 mod latency;
 mod memory;
 mod objects;
+mod privacy;
 
 pub use concurrent::chunks_within;
 pub(crate) use concurrent::map_concurrently;
@@ -148,13 +149,17 @@ const SCHEMES: [&str; 4] = ["file", "s3", "gs", "az"];
 
 impl Store {
     /// Opens the store of `pipeline` at `location`: a directory, which is created, or a URL that begins with `file://`, `s3://`, `gs://` or
-    /// `az://`. Credentials come from the environment: `AWS_…`, `GOOGLE_…`, `AZURE_…`.
+    /// `az://`. Credentials come from the environment: `AWS_…`, `GOOGLE_…`, `AZURE_…`. In a directory, the pipeline's folder is private.
     ///
     /// # Errors
     /// `Invalid` for a malformed location, or a name outside `[A-Za-z0-9_-]{1,64}`; `Unavailable` if the directory cannot be created.
     pub fn open(location: &str, pipeline: &str) -> Result<Store> {
         check_name("pipeline", pipeline)?;
-        Ok(Store::at(location, true)?.below(pipeline))
+        let store = Store::at(location, true)?;
+        if let Some(directory) = directory_of(location) {
+            privacy::restrict(&directory, pipeline);
+        }
+        Ok(store.below(pipeline))
     }
 
     /// Opens a store that exists, as [`Store::open`] does: no directory is created.
@@ -432,6 +437,12 @@ pub fn pipelines(location: &str) -> Result<Vec<String>> {
     let mut names = Store::at(location, false)?.folders("")?;
     names.retain(|name| !name.starts_with('_'));
     Ok(names)
+}
+
+/// Makes the folders of all pipelines at `location` private, also of those that are not opened any more. A bucket has no modes.
+pub fn restrict_pipelines(location: &str) {
+    let Some(directory) = directory_of(location) else { return };
+    pipelines(location).unwrap_or_default().iter().for_each(|pipeline| privacy::restrict(&directory, pipeline));
 }
 
 /// The directory at `location`; none for a bucket.

@@ -35,6 +35,9 @@ static OPEN_QUERIES: AtomicUsize = AtomicUsize::new(0);
 pub struct Policy {
     /// Directories for tables, functions, included files and checkpoints.
     pub files: Vec<PathBuf>,
+    /// True if the hidden files and folders below [`Policy::files`] are closed, because nobody has chosen that directory and it has a home folder.
+    #[serde(default)]
+    pub refuses_hidden: bool,
     /// Directories for `${file:…}` and TLS keys only.
     pub secrets: Vec<PathBuf>,
     /// The server's own directories, which no definition may use.
@@ -73,6 +76,26 @@ impl Policy {
         around.map(|(root, zone)| (root.components().count(), zone)).max().map(|(_, zone)| zone)
     }
 
+    /// Refuses `path` if the policy closes hidden files, and it or its `resolved` form is one or lies in a hidden folder.
+    fn check_visible(&self, path: &Path, resolved: &Path, option: &str) -> Result<()> {
+        if !self.refuses_hidden {
+            return Ok(());
+        }
+        let is_hidden = |entry: &Path| {
+            entry.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+                && entry.parent().is_some_and(|folder| self.zone(folder) == Some(Zone::Files))
+        };
+        // The copy of a project has links to the user's files, and lies in the server's own hidden folder.
+        let is_open = |entry: &&Path| !matches!(self.zone(entry), Some(Zone::Private | Zone::Secrets));
+        let given = std::path::absolute(path).unwrap_or_default();
+        if !given.ancestors().take_while(is_open).chain(resolved.ancestors()).any(is_hidden) {
+            return Ok(());
+        }
+        let message =
+            format!("'{}' is among the hidden files of a home folder, which are closed to pipelines", path.display());
+        Err(Error::invalid(message).help(format!("use another path, or start the server with `{option} DIR`")))
+    }
+
     /// Refuses a path outside of [`Policy::files`], without telling whether it exists, and a file with a key or a token.
     pub fn check_file(&self, path: &Path) -> Result<()> {
         let zone = self.zone(path);
@@ -80,6 +103,7 @@ impl Policy {
             return Err(refusal(path, zone, "--files", &self.files));
         }
         let resolved = resolve(path).map_err(|_| refusal(path, None, "--files", &self.files))?;
+        self.check_visible(path, &resolved, "--files")?;
         if let Some(credential) = self.cluster.find_credential(&resolved) {
             return Err(closed(path, credential).help("keep keys and tokens apart from the files of pipelines"));
         }
@@ -101,6 +125,9 @@ impl Policy {
             return Err(refusal(path, zone, "--secrets", &self.secrets));
         }
         let resolved = resolve(path).map_err(|_| refusal(path, None, "--secrets", &self.secrets))?;
+        if zone == Some(Zone::Files) {
+            self.check_visible(path, &resolved, "--secrets")?;
+        }
         let folder = path.parent().and_then(|folder| resolve(&Path::new(".").join(folder)).ok());
         let is_given = folder.is_some_and(|folder| self.secrets.contains(&folder));
         match self.cluster.find_credential(&resolved) {
@@ -348,6 +375,29 @@ mod tests {
         check(&policy, &root.join("moved/c/key.pem"), "for secrets", "");
         check(&policy, &root.join("certs/b/key.pem"), "for secrets", "the key of a node");
         check(&policy, &root.join("certs/ca-key.pem"), "for secrets", "a certificate authority");
+    }
+
+    #[test]
+    fn hidden_files_of_a_home_folder_are_closed_by_any_path() {
+        let folder = tempfile::tempdir().unwrap();
+        let home = folder.path().canonicalize().unwrap();
+        for name in [".ssh", ".secrets", ".local/state", "dotfiles"] {
+            fs::create_dir_all(home.join(name)).unwrap();
+        }
+        for (link, target) in [("keys", ".ssh"), (".config", "dotfiles"), (".local/state/project", "dotfiles")] {
+            std::os::unix::fs::symlink(home.join(target), home.join(link)).unwrap();
+        }
+        let (files, secrets) = (vec![home.clone()], vec![home.join(".secrets")]);
+        let private = vec![home.join(".local/state")];
+        let policy = Policy { files, secrets, private, refuses_hidden: true, ..Policy::default() };
+        for name in [".pgpass", ".*", ".ssh/id", "keys/id", ".config/new", "shop/.env", "dotfiles/../.pgpass"] {
+            check(&policy, &home.join(name), "hidden files", "hidden files");
+        }
+        for name in ["rows.csv", "./dotfiles/../rows.csv", ".local/state/project/rows.csv"] {
+            check(&policy, &home.join(name), "", "");
+        }
+        check(&policy, &home.join(".secrets/password"), "for secrets", "");
+        check(&Policy { refuses_hidden: false, ..policy }, &home.join(".pgpass"), "", "");
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
 /// An IPv6 socket can be connected to an IPv4 address, so a peer can be in either table.
@@ -50,7 +50,7 @@ impl Peer {
     }
 
     /// As [`Peer::of`], without blocking other tasks.
-    pub async fn of_async(stream: &impl std::os::fd::AsFd) -> Peer {
+    pub async fn of_async(stream: &impl AsFd) -> Peer {
         let Ok(copy) = stream.as_fd().try_clone_to_owned() else { return Peer::Stranger };
         tokio::task::spawn_blocking(move || Peer::of(copy.into())).await.unwrap_or(Peer::Stranger)
     }
@@ -68,10 +68,12 @@ fn socket_lines() -> impl Iterator<Item = String> {
 }
 
 /// The account that has the socket from `local` to `remote` open, according to the `lines` of the kernel's tables.
-fn owner_in(mut lines: impl Iterator<Item = String>, local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+fn owner_in(lines: impl Iterator<Item = String>, local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let is =
         |field: &str, address: SocketAddr| parse_address(field) == Some((address.ip().to_canonical(), address.port()));
-    lines.find_map(|line| {
+    // A busy machine has many thousands of sockets, so only the lines with the port are parsed.
+    let port = format!(":{:04X} ", local.port());
+    lines.filter(|line| line.contains(&port)).find_map(|line| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let [_, from, to, _, _, _, _, account, _, inode, ..] = fields[..] else { return None };
         // A socket that its process has closed has no inode, and is listed as root's.

@@ -32,6 +32,11 @@ pub fn create_folder(folder: &Path) -> Result<()> {
     Ok(())
 }
 
+/// True if all accounts have some access to `path`.
+pub fn is_open_to_all(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| found.permissions().mode() & OTHERS != 0)
+}
+
 /// Makes `path` private if all accounts have access to it, as they have to the folders of earlier releases. The caller must know that it
 /// holds nothing of the user's. Any other mode was the owner's choice, and stays.
 pub fn restrict(path: &Path) {

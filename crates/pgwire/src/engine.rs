@@ -77,7 +77,7 @@ impl Engine {
 
     /// Fails if the token with which the client has logged in was withdrawn.
     pub fn check_password(&self) -> Result<()> {
-        self.shared.access.check(&self.login.user, &self.login.password)
+        self.shared.access.check(&self.login.user, self.login.password.as_deref())
     }
 
     /// Fails if the client has canceled the statement.

@@ -69,16 +69,22 @@ pub struct Access {
     pub tls: Option<TlsSource>,
     /// Called at login and for each statement, so a token that is withdrawn ends its sessions.
     pub accepts: Option<PasswordCheck>,
+    /// True if this process's own account and root need no password on loopback.
+    pub admits_owner: bool,
+    /// Tells a refused client how to get a token.
+    pub token_advice: Option<String>,
 }
 
 impl Access {
-    fn check(&self, user: &str, password: &str) -> Result<(), SqlError> {
-        if self.accepts.as_ref().is_none_or(|accepts| accepts(password)) {
+    /// Refuses a `password` that is not valid now. A client that was not asked for one has none.
+    fn check(&self, user: &str, password: Option<&str>) -> Result<(), SqlError> {
+        if self.accepts.as_ref().zip(password).is_none_or(|(accepts, password)| accepts(password)) {
             return Ok(());
         }
         let error =
             SqlError::new(code::INVALID_PASSWORD, format!("password authentication failed for user \"{user}\""));
-        Err(error.hint("give a valid token of the server as the password"))
+        let advice = self.token_advice.as_ref().map_or(String::new(), |advice| format!("; {advice}"));
+        Err(error.hint(format!("give a valid token of the server as the password{advice}")))
     }
 }
 

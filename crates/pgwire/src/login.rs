@@ -6,6 +6,7 @@ use crate::error::{Result, SqlError, code};
 use crate::settings::{REPORTED, Settings};
 use crate::wire::{Connection, Fields, PROTOCOL_3_0, Reply, violation};
 use crate::{CONNECTIONS_MAX, Shared};
+use highwater_core::loopback::Peer;
 use highwater_core::tls::Stream;
 use rustls::ServerConfig;
 use std::collections::BTreeMap;
@@ -29,7 +30,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// A client that has logged in.
 pub struct Login {
     pub user: String,
-    pub password: String,
+    /// None if the client needs none.
+    pub password: Option<String>,
     pub database: Database,
     pub key: Arc<CancelKey>,
     _permit: OwnedSemaphorePermit,
@@ -37,6 +39,7 @@ pub struct Login {
 
 /// Logs a client in. None if it is refused, or only came to cancel a query.
 pub async fn accept(socket: TcpStream, shared: &Shared) -> Option<(Connection, Login, Settings)> {
+    let is_owner = shared.access.admits_owner && Peer::of_async(&socket).await == Peer::Owner;
     let negotiated = negotiate(socket, shared).await;
     let (mut connection, startup, encrypted) = negotiated
         .inspect_err(|error| tracing::debug!("the handshake with an SQL client has failed: {}", error.message))
@@ -46,7 +49,7 @@ pub async fn accept(socket: TcpStream, shared: &Shared) -> Option<(Connection, L
         shared.keys.cancel(key.integer(4).ok()?, key.integer(4).ok()?);
         return None;
     }
-    match log_in(&mut connection, &startup, encrypted, shared).await {
+    match log_in(&mut connection, &startup, encrypted, is_owner, shared).await {
         Ok((login, settings)) => Some((connection, login, settings)),
         Err(error) => {
             connection.fail(&error).await;
@@ -86,6 +89,7 @@ async fn log_in(
     connection: &mut Connection,
     startup: &[u8],
     encrypted: bool,
+    is_owner: bool,
     shared: &Shared,
 ) -> Result<(Login, Settings)> {
     let refused = |message| SqlError::new(code::INVALID_AUTHORIZATION_SPECIFICATION, message);
@@ -94,8 +98,9 @@ async fn log_in(
     }
     let parameters = read_startup(connection, Fields(startup))?;
     let user = parameters.get("user").ok_or_else(|| refused("the startup message names no user"))?.clone();
-    let password = if shared.access.accepts.is_some() { read_password(connection).await? } else { String::new() };
-    shared.access.check(&user, &password)?;
+    let needs_password = shared.access.accepts.is_some() && !is_owner;
+    let password = if needs_password { Some(read_password(connection).await?) } else { None };
+    shared.access.check(&user, password.as_deref())?;
     let _permit = Arc::clone(&shared.connections).try_acquire_owned().map_err(|_| {
         let message = format!("{CONNECTIONS_MAX} connections of SQL clients are open, which is the limit");
         SqlError::new(code::TOO_MANY_CONNECTIONS, message).hint("close one, or make connection pools smaller")

@@ -290,7 +290,7 @@ fn describe_common_parts(description: &mut openapi::OpenApi) {
     let key = key.description(Some("A request that is repeated with the same key is granted once")).build();
     let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description.components.get_or_insert_default().add_security_scheme("token", bearer);
-    // a server on loopback needs no token
+    // on loopback, the server's own account needs no token
     description.security =
         Some(vec![SecurityRequirement::default(), SecurityRequirement::new("token", Vec::<String>::new())]);
     let paths = description.paths.paths.values_mut();
@@ -373,7 +373,7 @@ pub fn serve(
     listener.set_nonblocking(true).map_err(failed)?;
     let runtime = local_runtime()?;
     let router = routes(Arc::clone(&server)).layer(Extension(Arc::new(vocabulary)));
-    let tls = server.network.tls.clone();
+    let network = server.network.clone();
     let serve = move || {
         let served = runtime.block_on(async {
             tokio::spawn(history::record(Arc::clone(&server)));
@@ -383,7 +383,7 @@ pub fn serve(
             tokio::spawn(retained_logs::measure(Arc::clone(&server)));
             tokio::spawn(sweep::run(Arc::clone(&server)));
             tokio::spawn(peers::send_heartbeats(server));
-            connections::serve(tokio::net::TcpListener::from_std(listener)?, router, connections_max, tls).await;
+            connections::serve(tokio::net::TcpListener::from_std(listener)?, router, connections_max, &network).await;
             std::io::Result::Ok(())
         });
         if let Err(error) = served {

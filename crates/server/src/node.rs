@@ -19,9 +19,11 @@ use crate::scaling::Scaler;
 use crate::tokens::Tokens;
 use highwater_broker::{self as broker, Broker};
 use highwater_checkpoint::seal::checksum;
+use highwater_checkpoint::store::restrict_pipelines;
 use highwater_core::access::Policy;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
+use highwater_core::private;
 use highwater_core::time::Clock;
 use highwater_core::tls::Tls;
 use highwater_runtime::mesh::Secret;
@@ -42,6 +44,9 @@ use tokio::sync::{Notify, watch};
 /// Longest path of a socket that all systems accept, and the length of the names in the folder for sockets.
 const SOCKET_PATH_MAX: usize = 100;
 const SOCKET_NAME_MAX: usize = 40;
+
+/// The folders in the server's own that have rows, logs or definitions.
+const PRIVATE_FOLDERS: [&str; 6] = ["broker", "definitions", "notes", "output", "projects", "work"];
 
 /// The server's storage locations and access policy.
 #[derive(Debug, Clone)]
@@ -142,6 +147,8 @@ pub struct Network {
     pub tls: Option<Arc<Tls>>,
     /// The tokens; none if authentication is off.
     pub tokens: Option<Arc<Tokens>>,
+    /// True if the server's own account and root need no token on loopback.
+    pub admits_owner: bool,
 }
 
 impl Server {
@@ -172,6 +179,7 @@ impl Server {
         let is_alive = |host: &str, process, at| host == node.host && start_ticks(process) == Some(at);
         log.check_can_join(&node, is_alive)?;
         let lock = lock_folder(&places.directory)?;
+        make_private(&places)?;
         let socket_directory = SocketDirectory::create(&places.directory)?;
         let mesh_secret = log.mesh_secret()?;
         let joined = log.join(clock.wall(), &node, is_alive)?;
@@ -274,7 +282,7 @@ impl Server {
             Some(broker) => Ok(broker.address()),
             none => {
                 let dir = Some(self.places.directory.join("broker"));
-                let config = broker::Config { listen: "127.0.0.1:0".into(), dir, ..broker::Config::default() };
+                let config = broker::Config { dir, ..broker::Config::embedded() };
                 Ok(none.insert(Broker::start(config)?).address())
             }
         }
@@ -341,6 +349,17 @@ fn lock_folder(directory: &Path) -> Result<File> {
     }
 }
 
+/// Closes the server's files to other accounts. The folder around them may be one that the user has for other things, too.
+fn make_private(places: &Places) -> Result<()> {
+    for name in PRIVATE_FOLDERS {
+        let folder = places.directory.join(name);
+        private::create_folder(&folder).map_err(cannot(&folder))?;
+        private::restrict(&folder);
+    }
+    restrict_pipelines(&places.store);
+    Ok(())
+}
+
 /// The private directory for admin sockets. It is a temporary one if the path of the server's folder is too long for
 /// sockets.
 enum SocketDirectory {
@@ -353,11 +372,7 @@ impl SocketDirectory {
         let own = directory.join("doors");
         let cannot = |error: std::io::Error| Error::unavailable(format!("no folder for sockets: {error}"));
         if own.as_os_str().len() + SOCKET_NAME_MAX > SOCKET_PATH_MAX {
-            return tempfile::Builder::new()
-                .prefix("highwater-")
-                .tempdir()
-                .map(SocketDirectory::Temporary)
-                .map_err(cannot);
+            return private::temporary_folder().map(SocketDirectory::Temporary).map_err(cannot);
         }
         match fs::remove_dir_all(&own) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(cannot(error)),

@@ -7,6 +7,7 @@ use crate::api::forward;
 use crate::cluster::record::Name;
 use crate::node::{Network, Server};
 use crate::problem::Problem;
+use crate::tokens::Role;
 use axum::body::{Body, BodyDataStream};
 use axum::http::Method;
 use axum::response::IntoResponse;
@@ -34,6 +35,8 @@ pub fn access_of(network: &Network) -> Access {
     let tls = network.tls.clone();
     let tokens = network.tokens.clone();
     Access {
+        admits_owner: network.admits_owner,
+        token_advice: tokens.as_ref().filter(|_| network.admits_owner).map(|tokens| tokens.advice(Role::Read)),
         tls: tls.map(|tls| Arc::new(move || Arc::clone(&tls.configs().public)) as TlsSource),
         accepts: tokens.map(|tokens| Arc::new(move |token: &str| tokens.find(token).is_some()) as PasswordCheck),
     }

@@ -5,8 +5,10 @@ use highwater_core::error::{Error, Result};
 use highwater_core::tls::reload::Reloading;
 use highwater_format::text;
 use highwater_runtime::mesh::Secret;
-use std::io::Write;
-use std::path::Path;
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 
 /// Permissions of a token. Each role includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,20 +52,43 @@ pub struct Principal {
 
 /// The tokens that a server accepts.
 #[derive(Debug)]
-pub struct Tokens(Reloading<Vec<(Principal, blake3::Hash)>>);
+pub struct Tokens {
+    file: PathBuf,
+    known: Reloading<Vec<(Principal, blake3::Hash)>>,
+}
 
 impl Tokens {
     /// Reads `file`, now and whenever it has changed.
     pub fn open(file: &Path) -> Result<Tokens> {
-        let file = file.to_owned();
-        Reloading::new(vec![file.clone()], move || read(&file)).map(Tokens)
+        let watched = file.to_owned();
+        let known = Reloading::new(vec![watched.clone()], move || read(&watched))?;
+        Ok(Tokens { file: std::path::absolute(file).unwrap_or_else(|_| file.to_owned()), known })
+    }
+
+    /// As [`Tokens::open`]. A missing file is created without tokens.
+    pub fn open_or_create(file: &Path) -> Result<Tokens> {
+        match File::options().write(true).create_new(true).mode(0o600).open(file) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                Err(Error::unavailable(format!("{}: {error}", file.display())).caused_by(error))
+            }
+            _ => Tokens::open(file),
+        }
+    }
+
+    /// Tells another account of this machine how it gets a token with `role`.
+    pub fn advice(&self, role: Role) -> String {
+        format!(
+            "the server's account creates one with `highwater server token NAME --role {} --tokens {}`",
+            role.text(),
+            self.file.display()
+        )
     }
 
     /// The holder of `token`, if it is known.
     pub fn find(&self, token: &str) -> Option<Principal> {
         // blake3 compares hashes in constant time
         let hash = blake3::hash(token.as_bytes());
-        self.0.current().iter().find(|(_, known)| *known == hash).map(|(principal, _)| principal.clone())
+        self.known.current().iter().find(|(_, known)| *known == hash).map(|(principal, _)| principal.clone())
     }
 }
 
@@ -81,11 +106,8 @@ pub fn issue(file: &Path, principal: &Principal) -> Result<String> {
     let is_line_open = std::fs::read(file).is_ok_and(|bytes| bytes.last().is_some_and(|last| *last != b'\n'));
     let line =
         format!("{}{name} {} {}\n", if is_line_open { "\n" } else { "" }, role.text(), blake3::hash(token.as_bytes()));
-    let added = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(file)
-        .and_then(|mut file| file.write_all(line.as_bytes()));
+    let added =
+        File::options().create(true).append(true).open(file).and_then(|mut file| file.write_all(line.as_bytes()));
     added.map(|()| token).map_err(|error| Error::unavailable(format!("{}: {error}", file.display())))
 }
 

@@ -14,6 +14,7 @@ use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
+use highwater_core::private;
 use highwater_core::time::{Epoch, SystemClock};
 use highwater_plan::{Connectors, Plan};
 use highwater_runtime::StartFrom;
@@ -137,7 +138,8 @@ fn diff(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Diff> {
     new.set.push(("pipeline.name".to_owned(), settings.name.clone()));
     new.set.extend(settings.checkpoint_store.clone().map(|store| ("checkpoint_store".to_owned(), store)));
     let new = checked(&new, Purpose::of_start(change.recompute), connectors)?;
-    let spool = tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary folder: {error}")))?;
+    let spool =
+        private::temporary_folder().map_err(|error| Error::unavailable(format!("no temporary folder: {error}")))?;
     let within = |file: &Path| {
         let file = file.display().to_string();
         move |error: Error| error.within(file)

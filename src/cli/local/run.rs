@@ -646,5 +646,5 @@ fn embedded_broker(arguments: &Arguments) -> Result<Broker> {
         return Err(Error::invalid("the broker 'embedded' lives in one process, so several machines cannot use it")
             .help("name a broker that all of them reach in 'properties.bootstrap.servers'"));
     }
-    Broker::start(broker::Config { listen: "127.0.0.1:0".into(), ..broker::Config::default() })
+    Broker::start(broker::Config::embedded())
 }

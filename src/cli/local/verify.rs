@@ -24,6 +24,7 @@ use highwater_connector::{Changes, Context, Polled, SinkInput, SplitStart, Table
 use highwater_core::batch::Batch;
 use highwater_core::batch::coder::Coder;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::private;
 use highwater_core::time::{Clock, Epoch, SystemClock};
 use highwater_format::{Format, json};
 use highwater_operator::transform::insertions;
@@ -122,7 +123,7 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let scratch =
-        tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
+        private::temporary_folder().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
     let directory = arguments.dir.clone().unwrap_or_else(|| scratch.path().to_owned());
     let mut trial = Trial {
         name: format!("{seed:x}-{:x}", clock.wall()),

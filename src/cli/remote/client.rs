@@ -7,6 +7,7 @@ use clap::{Arg, Args, ValueEnum};
 use futures_util::{TryStreamExt, stream};
 use highwater_connector::certificates::is_server_untrusted;
 use highwater_core::error::{Error, Result};
+use highwater_core::loopback::is_loopback;
 use highwater_core::tasks::local_runtime;
 use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_core::tls::certificates;
@@ -83,6 +84,11 @@ pub fn parse_address(address: &str) -> Result<Url> {
         "http" | "https" => Ok(url),
         _ => Err(wrong("it begins with http:// or https://")),
     }
+}
+
+/// True unless a token would leave this machine in clear text. A server at such an address has `--insecure`, and needs none.
+pub fn may_send_token(address: &Url) -> bool {
+    address.scheme() == "https" || address.host_str().is_some_and(is_loopback)
 }
 
 /// Parses a response. If it is shown as text, its strings are escaped.
@@ -162,8 +168,7 @@ impl ServerArguments {
         let address = parse_address(&context.server)?;
         let inherited = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let token = context.token_file.as_deref().map(read).transpose()?.or_else(|| inherited("HIGHWATER_TOKEN"));
-        // a token never travels in clear text, and a server without TLS needs none
-        let token = token.filter(|_| address.scheme() == "https").map(|token| token.trim().to_owned());
+        let token = token.filter(|_| may_send_token(&address)).map(|token| token.trim().to_owned());
         if token.as_ref().is_some_and(|token| !token.chars().all(|c| c.is_ascii_graphic())) {
             return Err(Error::invalid("the token is not one word")
                 .help("use what `highwater server token` has printed, not the server's file"));

@@ -2,7 +2,7 @@
 
 pub(in crate::cli) mod file;
 
-use super::client::{Output, parse_address};
+use super::client::{Output, may_send_token, parse_address};
 use super::context::file::{Context, Contexts};
 use crate::cli::local::tables::table;
 use crate::cli::{print_data, print_line};
@@ -66,7 +66,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             return print_line(table.trim_fmt());
         }
         Command::Set { name, url, ca, token_file } => {
-            parse_address(url)?;
+            let address = parse_address(url)?;
+            let unused = [
+                (ca.is_some() && address.scheme() != "https", "--ca"),
+                (token_file.is_some() && !may_send_token(&address), "--token-file"),
+            ];
+            if let Some((_, flag)) = unused.into_iter().find(|(is_unused, _)| *is_unused) {
+                return Err(Error::invalid(format!("{flag} has no effect, because {url} is not encrypted"))
+                    .help(format!("give an address that begins with https://, or leave {flag} out")));
+            }
             let find = |file: &PathBuf| {
                 file.metadata()
                     .and_then(|_| std::path::absolute(file))

@@ -8,11 +8,14 @@ use highwater_server::child::host;
 use highwater_server::node::{Network, local_path};
 use highwater_server::tokens::Tokens;
 use std::net::{IpAddr, Ipv6Addr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 const INSECURE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The default of `--tokens`, in the server's own folder.
+const TOKENS_FILE: &str = "tokens";
 
 /// Address and protection of a server.
 #[derive(Debug, Args)]
@@ -30,11 +33,11 @@ pub struct NetworkArguments {
     /// Directory with ca.pem, cert.pem and key.pem, as created by `highwater server certs`
     #[arg(long, value_name = "DIR")]
     tls: Option<PathBuf>,
-    /// File with the accepted tokens, as written by `highwater server token`
-    #[arg(long, value_name = "FILE", requires = "tls")]
+    /// File with the accepted tokens, as written by `highwater server token`; with --tls, the server's own account needs one, too [default: `tokens` in --dir]
+    #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
     /// Listen without TLS and tokens, so that anyone who can connect can run pipelines
-    #[arg(long, conflicts_with = "tls")]
+    #[arg(long, conflicts_with_all = ["tls", "tokens"])]
     insecure: bool,
     /// Confirm that the directory of --store is the same one on all machines
     #[arg(long)]
@@ -47,34 +50,50 @@ fn port_range(text: &str) -> Result<(u16, u16), &'static str> {
 }
 
 impl NetworkArguments {
-    /// Reads certificate and tokens. `store` is the value of `--store`.
-    pub fn open(&self, store: Option<&str>) -> Result<Network> {
+    /// Refuses options that do not go together. `store` is the value of `--store`.
+    pub fn check(&self, store: Option<&str>) -> Result<()> {
         let (listen, host) = (self.listen, self.host());
-        if !listen.is_loopback() && !self.insecure && self.tokens.is_none() {
+        let is_local = listen.to_canonical().is_loopback();
+        if !is_local && !self.insecure && !self.is_protected() {
             return Err(Error::invalid(format!(
                 "--listen {listen} opens the server to other machines, and needs --tls and --tokens"
             ))
             .help("`highwater server certs` and `highwater server token` create their files; --insecure runs without them"));
         }
-        if let Some(path) = store.and_then(local_path).filter(|_| !listen.is_loopback() && !self.shared) {
+        if let Some(path) = store.and_then(local_path).filter(|_| !is_local && !self.shared) {
             return Err(Error::invalid(format!(
                 "--store {} is a directory, which other machines may not see",
                 path.display()
             ))
             .help("name a bucket, or pass --shared if all nodes mount this same directory"));
         }
-        server_name(&host).map_err(|_| {
+        server_name(&host).map(drop).map_err(|_| {
             Error::invalid(format!("'{host}' is neither a DNS name nor an IP address"))
                 .help("give --advertise one, without scheme and port")
-        })?;
+        })
+    }
+
+    /// Reads certificate and tokens. `directory` is the server's own.
+    pub fn open(&self, directory: &Path) -> Result<Network> {
         let tls = self.tls.as_deref().map(Tls::open).transpose()?.map(Arc::new);
         if let Some(tls) = &tls {
-            tls.expect_host(&host).map_err(|error| error.help("give --advertise a name that is in the certificate"))?;
+            tls.expect_host(&self.host())
+                .map_err(|error| error.help("give --advertise a name that is in the certificate"))?;
         }
         if self.insecure {
             warn_if_insecure()?;
+            return Ok(Network { listen: self.listen, tls, tokens: None, admits_owner: false });
         }
-        Ok(Network { listen, tls, tokens: self.tokens.as_deref().map(Tokens::open).transpose()?.map(Arc::new) })
+        let tokens = match &self.tokens {
+            Some(file) => Tokens::open(file)?,
+            None => Tokens::open_or_create(&directory.join(TOKENS_FILE))?,
+        };
+        Ok(Network { listen: self.listen, tls, tokens: Some(Arc::new(tokens)), admits_owner: !self.is_protected() })
+    }
+
+    /// True if every client needs a token. A proxy or `kubectl port-forward` connects from loopback as root, on behalf of anybody.
+    fn is_protected(&self) -> bool {
+        self.tls.is_some() && self.tokens.is_some()
     }
 
     /// The URL by which others reach the API at `port`.
@@ -91,10 +110,13 @@ impl NetworkArguments {
     }
 
     /// The files by which the keys and tokens of the cluster are recognised elsewhere.
-    pub fn cluster_files(&self) -> ClusterFiles {
+    pub fn cluster_files(&self, directory: &Path) -> ClusterFiles {
         // not resolved: a renewal may change where a link leads
         let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
-        ClusterFiles { tls: absolute(&self.tls), tokens: absolute(&self.tokens) }
+        ClusterFiles {
+            tls: absolute(&self.tls),
+            tokens: absolute(&self.tokens).or_else(|| Some(directory.join(TOKENS_FILE))),
+        }
     }
 
     fn host(&self) -> String {

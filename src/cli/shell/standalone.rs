@@ -21,6 +21,7 @@ use highwater_builtin::print::Style;
 use highwater_core::access::WithoutAcknowledgements;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result, nearest};
+use highwater_core::private;
 use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, SystemClock};
 use highwater_plan::{Emit, Plan};
@@ -335,8 +336,8 @@ impl Standalone {
         if let Ok(plan) = sql::plan_last_statement(text, &without_store(), &self.connectors) {
             return Ok((plan, None));
         }
-        let folder =
-            tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
+        let folder = private::temporary_folder()
+            .map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
         let store = folder.path().display().to_string();
         let set = [("checkpoint_store".to_owned(), store), ("pipeline.name".to_owned(), NAME.to_owned())];
         Ok((sql::plan_last_statement(text, &set, &self.connectors)?, Some(folder)))
@@ -392,7 +393,7 @@ impl Standalone {
     fn run(&mut self, plan: Plan, mut progress: Option<Progress>) -> Result<Snapshot> {
         plan.check()?;
         if plan.needs_embedded_broker() && self.broker.is_none() {
-            let config = broker::Config { listen: "127.0.0.1:0".into(), ..broker::Config::default() };
+            let config = broker::Config::embedded();
             self.broker = Some(Broker::start(config)?);
         }
         let address = self.broker.as_ref().map(Broker::address);

@@ -4,13 +4,14 @@
 //! of all buckets live on one thread of their own, and callers wait for it.
 
 use super::memory::too_large;
-use super::{Backend, BackendError, Entry};
+use super::{Backend, BackendError, Entry, privacy};
 use bytes::Bytes;
 use futures_executor::block_on;
 use highwater_connector::cloud::{announce, buckets};
 use highwater_connector::refusals::Refusal;
 use highwater_connector::{aws, google};
 use highwater_core::error::{Error, Result};
+use highwater_core::private;
 use highwater_core::tasks::local_runtime;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
@@ -50,7 +51,7 @@ pub struct Objects {
 /// Opens the directory at `path`. Each write is on the disk (fsync) when the call returns.
 pub fn local(path: &std::path::Path, create: bool) -> Result<Objects> {
     match create {
-        true => std::fs::create_dir_all(path).map_err(|error| {
+        true => private::create_folder(path).map_err(|error| {
             Error::unavailable(format!("the directory cannot be created: {error}")).caused_by(error)
         })?,
         false if !path.is_dir() => return Err(Error::invalid("there is no such directory")),
@@ -216,6 +217,9 @@ fn backend_error(error: object_store::Error) -> BackendError {
 
 impl Backend for Objects {
     fn create(&self, path: &str, chunks: &[Bytes]) -> Result<(), BackendError> {
+        if let Some(directory) = &self.directory {
+            privacy::prepare(directory, path);
+        }
         let path = self.path(path)?;
         let payload: PutPayload = chunks.iter().cloned().collect();
         let size = payload.content_length() as u64;

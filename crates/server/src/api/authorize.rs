@@ -1,10 +1,10 @@
-//! Authorization of requests: other nodes present a certificate, clients a token.
+//! Authorization of requests: other nodes present a certificate, clients a token. On loopback, the server's own account can stand for both.
 
 use super::{Failure, Shared, failure};
-use crate::api::connections::PeerCertificate;
+use crate::api::connections::{FromOwner, PeerCertificate};
 use crate::node::Server;
 use crate::node::peers::HEARTBEAT_PATH;
-use crate::tokens::{Principal, Role, Tokens};
+use crate::tokens::{Principal, Role};
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::{AUTHORIZATION, CONNECTION, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
@@ -23,11 +23,23 @@ use std::convert::Infallible;
 pub async fn authorize(State(server): Shared, mut request: Request, next: Next) -> Response {
     // the route and not the path, so that this cannot read a path in another way than the router
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    let is_owner = request.extensions().get::<FromOwner>().is_some();
     let checked = match &server.network.tokens {
         _ if matches!(route, "/livez" | "/readyz") => Ok(None),
-        _ if route.starts_with("/node/") => check_node(&server, route, request.extensions().get()).map(|()| None),
-        Some(tokens) => check_token(tokens, request.headers(), role_for(request.method(), route)).map(Some),
         None => Ok(None),
+        _ if route.starts_with("/node/") => {
+            check_node(&server, route, request.extensions().get(), is_owner).map(|()| None)
+        }
+        Some(tokens) => {
+            let needed = role_for(request.method(), route);
+            let token = token_in(request.headers());
+            match token.as_deref().and_then(|token| tokens.find(token.trim())) {
+                Some(principal) => check_role(principal, needed).map(Some),
+                // The owner's HIGHWATER_TOKEN may be meant for another server.
+                None if is_owner => Ok(None),
+                None => Err(unauthorized(token.is_some(), server.network.admits_owner.then(|| tokens.advice(needed)))),
+            }
+        }
     };
     match checked {
         Ok(principal) => {
@@ -105,28 +117,37 @@ fn role_for(method: &Method, route: &str) -> Role {
 }
 
 /// The authority may have signed for other services, too, so the certificate has to name a node. Not so for a heartbeat: it reveals
-/// nothing, and is how a server learns that a node has joined.
-fn check_node(server: &Server, route: &str, presented: Option<&PeerCertificate>) -> Result<(), Failure> {
+/// nothing, and is how a server learns that a node has joined. Without TLS, all nodes are on loopback and have one account.
+fn check_node(
+    server: &Server,
+    route: &str,
+    presented: Option<&PeerCertificate>,
+    is_owner: bool,
+) -> Result<(), Failure> {
     let is_node = |PeerCertificate(certificate): &PeerCertificate| {
         route == HEARTBEAT_PATH
             || server.state().nodes.values().any(|known| is_valid_for(certificate, known.node.advertised_host()))
     };
-    match server.network.tls.is_none() || presented.is_some_and(is_node) {
-        true => Ok(()),
-        false => Err(failure(
-            &Error::invalid("this route needs the certificate of a node").help("use /api/v1"),
-            StatusCode::FORBIDDEN,
-        )),
-    }
+    let refusal = match &server.network.tls {
+        Some(_) if !presented.is_some_and(is_node) => "this route needs the certificate of a node",
+        None if !is_owner => "this route is for nodes that run under the server's own account",
+        _ => return Ok(()),
+    };
+    Err(failure(&Error::invalid(refusal).help("use /api/v1"), StatusCode::FORBIDDEN))
 }
 
-fn check_token(tokens: &Tokens, headers: &HeaderMap, needed: Role) -> Result<Principal, Failure> {
-    let unknown = |what: &str| {
-        let help = "give one in HIGHWATER_TOKEN, as `Authorization: Bearer TOKEN`, or as the password in a browser";
-        failure(&Error::invalid(what).help(help), StatusCode::UNAUTHORIZED)
+/// The refusal of a client without a valid token. `creation` tells a client on this machine how to get one.
+fn unauthorized(has_token: bool, creation: Option<String>) -> Failure {
+    let message = if has_token { "the server does not know this token" } else { "the server needs a token" };
+    let ways = "in HIGHWATER_TOKEN, as `Authorization: Bearer TOKEN`, or as the password in a browser";
+    let help = match creation {
+        Some(creation) => format!("{creation}; give it {ways}"),
+        None => format!("give one {ways}"),
     };
-    let token = token_in(headers).ok_or_else(|| unknown("the server needs a token"))?;
-    let principal = tokens.find(token.trim()).ok_or_else(|| unknown("the server does not know this token"))?;
+    failure(&Error::invalid(message).help(help), StatusCode::UNAUTHORIZED)
+}
+
+fn check_role(principal: Principal, needed: Role) -> Result<Principal, Failure> {
     if principal.role < needed {
         let error = Error::invalid(format!("token '{}' has the role {}", principal.name, principal.role.text()));
         return Err(failure(

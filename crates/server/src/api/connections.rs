@@ -5,16 +5,18 @@
 //! ones wait in the kernel's backlog.
 
 use crate::http::{REQUEST_TIMEOUT, failure};
+use crate::node::Network;
 use crate::node::peers::HEARTBEAT_PATH;
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
 use axum::http::header::RETRY_AFTER;
+use axum::http::{Extensions, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::serve::Listener;
 use highwater_core::error::Error;
-use highwater_core::tls::{Stream, Tls};
+use highwater_core::loopback::Peer;
+use highwater_core::tls::Stream;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -36,8 +38,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct PeerCertificate(pub rustls::pki_types::CertificateDer<'static>);
 
+/// An extension of the requests that need no token, because they come from the server's own account or from root.
+#[derive(Clone)]
+pub struct FromOwner;
+
 /// Serves `router` on up to `limit` connections at a time, until the process ends.
-pub async fn serve(mut listener: TcpListener, router: Router, limit: usize, tls: Option<Arc<Tls>>) {
+pub async fn serve(mut listener: TcpListener, router: Router, limit: usize, network: &Network) {
     let (regular, all) = (Arc::new(Semaphore::new(limit)), Arc::new(Semaphore::new(limit + OVERFLOW_MAX)));
     let overflow_router = router.clone().layer(middleware::from_fn_with_state(limit, refuse));
     while let Ok(open) = Arc::clone(&all).acquire_owned().await {
@@ -49,13 +55,22 @@ pub async fn serve(mut listener: TcpListener, router: Router, limit: usize, tls:
         let (router, lifetime) =
             if admitted.is_some() { (&router, Duration::MAX) } else { (&overflow_router, OVERFLOW_TIMEOUT) };
         let (router, keep_alive) = (router.clone(), admitted.is_some());
-        let acceptor = tls.as_ref().map(|tls| TlsAcceptor::from(Arc::clone(&tls.configs().public)));
+        let admits_owner = network.admits_owner;
+        let acceptor = network.tls.as_ref().map(|tls| TlsAcceptor::from(Arc::clone(&tls.configs().public)));
         // the handshake is a part of the task, so that a stalled client blocks no other
         let connection = async move {
-            let Some(acceptor) = acceptor else { return serve_http(Box::new(stream), router, None, keep_alive).await };
+            let mut client = Extensions::new();
+            if admits_owner && Peer::of_async(&stream).await == Peer::Owner {
+                client.insert(FromOwner);
+            }
+            let Some(acceptor) = acceptor else {
+                return serve_http(Box::new(stream), router, client, keep_alive).await;
+            };
             let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
-            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-            serve_http(Box::new(stream), router, certificate.map(PeerCertificate), keep_alive).await
+            if let Some(certificate) = stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
+                client.insert(PeerCertificate(certificate.clone()));
+            }
+            serve_http(Box::new(stream), router, client, keep_alive).await
         };
         tokio::spawn(async move {
             let _permits = (open, admitted);
@@ -66,17 +81,16 @@ pub async fn serve(mut listener: TcpListener, router: Router, limit: usize, tls:
     }
 }
 
+/// Serves one connection. Each request gets the extensions that describe the `client`.
 async fn serve_http(
     stream: Box<dyn Stream>,
     router: Router,
-    certificate: Option<PeerCertificate>,
+    client: Extensions,
     keep_alive: bool,
 ) -> std::io::Result<()> {
     let routes = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
-        if let Some(certificate) = &certificate {
-            request.extensions_mut().insert(certificate.clone());
-        }
+        request.extensions_mut().extend(client.clone());
         routes.call(request)
     });
     let mut builder = http1::Builder::new();

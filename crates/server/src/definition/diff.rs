@@ -21,6 +21,7 @@ use crate::definition::stored_state::newest_checkpoint;
 use crate::definition::submission::Submission;
 use crate::node::Server;
 use highwater_core::error::{Error, Result};
+use highwater_core::private;
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -141,7 +142,7 @@ impl Server {
         let (definition, old) = self.submitted(name, None)?;
         let new = self.draft_of_submission(submission)?.placed(name, &definition);
         let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
-        let folder = tempfile::tempdir().map_err(cannot_run)?;
+        let folder = private::temporary_folder().map_err(cannot_run)?;
         let spool = format!("--spool={}", folder.path().display());
         let range = [
             query.from.as_ref().map(|from| format!("--from={from}")),

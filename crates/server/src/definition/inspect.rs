@@ -16,6 +16,7 @@ use highwater_checkpoint::shared_views::Upstreams;
 use highwater_core::access::Policy;
 use highwater_core::bundle::Bundle;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::private;
 use highwater_plan::shared_views::{ViewRead, ViewShapes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -250,7 +251,7 @@ impl Server {
     pub(super) fn ask_child<T: DeserializeOwned>(&self, draft: &Draft, job: &Job) -> Result<T> {
         let given = draft.settings.iter().flat_map(|(name, value)| [name, value]);
         given.chain([&draft.file]).try_for_each(|text| expect_argument(text))?;
-        let notes = tempfile::tempdir().map_err(cannot_run)?;
+        let notes = private::temporary_folder().map_err(cannot_run)?;
         // in a folder of its own, because the definition may have any name
         let (folder, bundle) = (notes.path().join("definition"), notes.path().join("files"));
         let path = folder.join(&draft.file);

@@ -11,6 +11,7 @@ use highwater_checkpoint::log::Log;
 use highwater_checkpoint::savepoint;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
+use highwater_core::private;
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -78,7 +79,7 @@ impl Server {
         let savepoint = query.savepoint.as_deref().map(Name::of_savepoint).transpose()?;
         let shown = savepoint.map(|name| format!("--savepoint={name}"));
         let shown = shown.or(query.checkpoint.map(|epoch| format!("--checkpoint={epoch}")));
-        let notes = tempfile::tempdir().map_err(cannot_run)?;
+        let notes = private::temporary_folder().map_err(cannot_run)?;
         let mut command = program()?;
         command.args(["state", if query.show || shown.is_some() { "show" } else { "ls" }]);
         command.arg(format!("--pipeline={}", definition.running_name(pipeline)));

@@ -21,7 +21,7 @@ use crate::node::output::{self, Chunk};
 use crate::node::{Notification, Server};
 use axum::body::{Body, to_bytes};
 use axum::http::header::{CONTENT_TYPE, HOST, HeaderName};
-use axum::http::{HeaderValue, Request, Uri};
+use axum::http::{HeaderValue, Request, StatusCode, Uri};
 use axum::response::Response;
 use highwater_core::error::{Error, Result};
 use highwater_core::tls::server_name;
@@ -142,6 +142,9 @@ async fn send_heartbeat(server: Arc<Server>, node: Node) {
         let request = Request::post(HEARTBEAT_PATH).header(CONTENT_TYPE, "application/json").body(Body::from(body));
         let response =
             send(&server, &node, request.map_err(|error| RequestError::Unresponsive(error.to_string()))?).await?;
+        if response.status() == StatusCode::FORBIDDEN && server.network.tls.is_none() {
+            tracing::warn!("node '{}' refuses this one: run all nodes under one account, or with --tls", node.name);
+        }
         json::<HeartbeatReply>(response)
             .await
             .ok_or_else(|| RequestError::Unresponsive("it does not answer like a server".to_owned()))

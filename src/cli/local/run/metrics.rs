@@ -98,7 +98,8 @@ fn exposition(metrics: &Arc<Metrics>) -> Response {
 
 fn health(run_control: &RunControl) -> Response {
     match run_control.error() {
-        Some(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {error}\n")).into_response(),
+        // Any account can ask, and an error may quote a row.
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "failed\n").into_response(),
         // A server holds queries back until this check passes.
         None if run_control.handover().is_following() => {
             (StatusCode::SERVICE_UNAVAILABLE, "following\n").into_response()

@@ -12,6 +12,7 @@ use highwater_checkpoint::control::{RequestedRepairs, StopRequest};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, Result};
+use highwater_core::private;
 use highwater_core::time::{Clock, Epoch};
 use highwater_plan::Plan;
 use highwater_runtime::process::spawn::own_program;
@@ -44,7 +45,8 @@ pub fn supervise(
     let store = Store::open(location, &plan.settings.name)?;
     let supervised = Arc::new(Supervised::default());
     signals.supervising(&supervised);
-    let notes = tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
+    let notes =
+        private::temporary_folder().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
     let mut restarts = Restarts::default();
     let initial = newest(&store);
     let mut before = initial;
