@@ -35,7 +35,8 @@ use highwater_connector::key_text::{described, texts};
 use highwater_connector::lookup_options::lookup_limits;
 use highwater_connector::pause::{PAUSE_MAX, Pause};
 use highwater_connector::probe::Probe;
-use highwater_connector::retry::{Failure, RetryPolicy, describe};
+use highwater_connector::redirects::within_origin;
+use highwater_connector::retry::{Failure, RetryPolicy, describe, is_transient};
 use highwater_connector::{
     Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Options, Preset, Secret, Sink, SinkInput,
     Source, Table, Takes,
@@ -207,12 +208,13 @@ impl Address {
             return Err(options.name_error(&URL, Error::invalid("'url' is missing")));
         };
         let wrong = |reason: &str| options.wrong(&URL, reason);
-        if !url.starts_with("http://") && !url.starts_with("https://") {
+        if !has_scheme(url) && !url.starts_with("${") {
             return Err(wrong("it does not begin with http:// or https://"));
         }
-        if url.split(['/', '?']).nth(2).is_some_and(|host| host.contains('@')) {
+        if has_scheme(url) && url.split(['/', '?']).nth(2).is_some_and(|host| host.contains('@')) {
             return Err(wrong("a password in a URL is visible to everyone").help("use 'http.authorization'"));
         }
+        Authorities::read(options, (&CA_CERTIFICATE).into()).check_urls([url])?;
         let segments =
             segments(url).map_err(|reason| wrong(&reason).help("write {column}, and nothing else in braces"))?;
         let mut named = Vec::new();
@@ -245,13 +247,22 @@ impl Address {
     }
 }
 
-/// `parts` with their references resolved.
+fn has_scheme(url: &str) -> bool {
+    url.starts_with("http://") || url.starts_with("https://")
+}
+
+/// `parts` with their references resolved. The first one may have the scheme and the host in a reference, and is never shown.
 fn resolved(parts: &[Part]) -> Result<Vec<Part>> {
     let resolve = |part: &Part| match part {
         Part::Text(text) => Ok(Part::Text(Secret::new(text.as_str()).reveal()?)),
         key => Ok(key.clone()),
     };
-    parts.iter().map(resolve).collect()
+    let parts = parts.iter().map(resolve).collect::<Result<Vec<_>>>()?;
+    if !matches!(parts.first(), Some(Part::Text(start)) if has_scheme(start)) {
+        let error = Error::invalid("option 'url' resolves to a value that does not begin with http:// or https://");
+        return Err(error.external().help("correct the variable or the file that it refers to"));
+    }
+    Ok(parts)
 }
 
 impl HttpLookup {
@@ -318,8 +329,7 @@ impl Lookup for HttpLookup {
         let built = |client: ClientBuilder| {
             client.timeout(service.timeout).build().map_err(|error| Error::unavailable(describe(&error)))
         };
-        // A client drops only `Authorization` on the way to another origin, so other headers need a second one.
-        let has_own_headers = service.headers.iter().any(|(name, _)| *name != header::AUTHORIZATION);
+        let has_own_headers = !service.headers.is_empty();
         let redirects = if has_own_headers { within_origin() } else { Policy::default() };
         Ok(Box::new(HttpClient {
             parts,
@@ -444,14 +454,11 @@ impl HttpClient {
                 response = client.get(next).send().await.map_err(failure)?;
             }
             let status = response.status();
-            let passes = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
             let unexpected = || Error::invalid(format!("the service answered with status {status}"));
             match status {
                 StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::NO_CONTENT => Ok(Answer::Missing),
                 _ if status.is_success() => read_body(response).await,
-                _ if status.is_server_error() || passes => {
-                    Err(Failure::of_status(status, response.headers(), self.clock.wall()))
-                }
+                _ if is_transient(status) => Err(Failure::of_status(status, response.headers(), self.clock.wall())),
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                     let error = Error::invalid(format!("the service denies access: {status}")).external();
                     Err(error.help("look at 'http.authorization' and 'http.source.lookup.header.*'").into())
@@ -501,14 +508,6 @@ fn redirect_of(response: &Response) -> Option<Url> {
     response.url().join(location.to_str().ok()?).ok()
 }
 
-/// Follows only redirects to the same scheme, host and port.
-fn within_origin() -> Policy {
-    Policy::custom(|attempt| {
-        let is_same_origin = attempt.previous().iter().all(|url| url.origin() == attempt.url().origin());
-        if is_same_origin { Policy::default().redirect(attempt) } else { attempt.stop() }
-    })
-}
-
 /// True for types whose values can be written in one way only.
 fn has_one_text(data_type: &DataType) -> bool {
     use DataType::{Boolean, Date32, LargeUtf8, Utf8, Utf8View};
@@ -555,6 +554,7 @@ fn segments(url: &str) -> std::result::Result<Vec<Segment>, String> {
     text.push_str(rest);
     found.push(Segment::Text(text));
     let host = match found.first() {
+        Some(Segment::Text(text)) if text.starts_with("${") => text.split_once('}').map_or("", |(_, rest)| rest),
         Some(Segment::Text(text)) => text.split_once("//").map_or("", |(_, host)| host),
         _ => "",
     };

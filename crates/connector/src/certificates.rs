@@ -41,9 +41,16 @@ impl Authorities {
     /// # Errors
     /// If a reference cannot be resolved, or there is no certificate.
     pub fn client(&self) -> Result<ClientBuilder> {
-        let Some(pem) = &self.pem else { return Ok(ClientBuilder::new()) };
+        // After a redirect the header `Referer` would hand the next server the URL, which may have a key in it.
+        let client = ClientBuilder::new().referer(false);
+        let Some(pem) = &self.pem else { return Ok(client) };
         let pem = pem.reveal().map_err(|error| error.about(format!("option '{}'", self.option)))?;
-        Ok(ClientBuilder::new().tls_certs_merge(parse_bundle(&pem, &self.option, Certificate::from_pem_bundle)?))
+        Ok(client.tls_certs_merge(parse_bundle(&pem, &self.option, Certificate::from_pem_bundle)?))
+    }
+
+    /// Refuses authorities that would verify nothing, because all `urls` for which they are given are without TLS.
+    pub fn check_urls<'u>(&self, urls: impl IntoIterator<Item = &'u str>) -> Result<()> {
+        if self.pem.is_some() { require_tls(&self.option, urls) } else { Ok(()) }
     }
 
     /// The failure of a request without a response. Waiting does not make a certificate trusted.
@@ -60,6 +67,17 @@ impl Authorities {
             failure => failure,
         }
     }
+}
+
+/// Refuses `option`, which is given and is about TLS, if all `urls` to which it applies begin with `http://`.
+pub fn require_tls<'u>(option: &str, urls: impl IntoIterator<Item = &'u str>) -> Result<()> {
+    let is_plain =
+        |url: &str| url.trim().split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
+    if urls.into_iter().all(is_plain) {
+        let error = format!("option '{option}' has no effect, because a URL with http:// does not use TLS");
+        return Err(error::Error::invalid(error).help("write the URL with https://, or leave the option out"));
+    }
+    Ok(())
 }
 
 /// The file or directory with the system's authorities, if OpenSSL would not find them by itself.

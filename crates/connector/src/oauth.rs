@@ -3,7 +3,7 @@
 //! No error shows the client's secret or the body of a response, which may have a token.
 
 use crate::certificates::Authorities;
-use crate::retry::{Failure, RetryPolicy};
+use crate::retry::{Failure, RetryPolicy, is_transient};
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
@@ -90,7 +90,7 @@ impl TokenEndpoint {
             .body(form.query().unwrap_or_default().to_owned());
         let mut response = request.send().await.map_err(|error| self.authorities.failure(error))?;
         let status = response.status();
-        if status.is_server_error() || matches!(status.as_u16(), 408 | 429) {
+        if is_transient(status) {
             return Err(Failure::of_status(status, response.headers(), clock.wall()));
         }
         let mut bytes = Vec::new();

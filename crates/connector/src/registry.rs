@@ -11,7 +11,7 @@ mod glue;
 mod login;
 
 use crate::aws;
-use crate::certificates::Authorities;
+use crate::certificates::{Authorities, require_tls};
 use crate::retry::{Failure, RetryPolicy};
 use crate::{OptionSpec, Options, Preset, Takes};
 use confluent::Confluent;
@@ -159,10 +159,18 @@ pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
             let brokers = options.all().find(|(name, _)| *name == "properties.bootstrap.servers");
             let identity =
                 aws::Choice::read(options)?.into_identity(options, brokers.map_or("", |(_, option)| &option.text))?;
+            if let Some(url) = nodes.first() {
+                authorities.check_urls([url.as_str()])?;
+            }
             Api::Glue(Box::new(Glue::new(name, identity, nodes.into_iter().next(), authorities)?))
         }
         None => {
             let login = Login::read(options, prefix)?;
+            let urls = nodes.iter().map(Url::as_str);
+            authorities.check_urls(urls.clone().chain(options.text(login::TOKEN_URL.under(prefix))))?;
+            if options.is_given(login::CERTIFICATE.under(prefix)) {
+                require_tls(&login::CERTIFICATE.under(prefix).name, urls)?;
+            }
             Api::Confluent(Box::new(Confluent::new(nodes, authorities, login)))
         }
     };

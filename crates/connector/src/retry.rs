@@ -41,6 +41,11 @@ impl From<reqwest::Error> for Failure {
     }
 }
 
+/// True if a request that was answered with `status` may succeed when it is repeated.
+pub fn is_transient(status: StatusCode) -> bool {
+    status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
+}
+
 /// Limits for the retries of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct RetryPolicy {

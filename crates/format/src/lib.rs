@@ -12,6 +12,7 @@
 pub mod avro;
 pub mod bad_records;
 pub mod change;
+pub mod codecs;
 pub mod column_mapping;
 mod conversion;
 pub mod csv;
@@ -67,6 +68,7 @@ use avro::scalars::with_scalars;
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result, nearest};
 use json::schema::{FramedDecoder, FramedEncoder};
+use schemas::encryption::EncryptionCheck;
 use schemas::guids::GuidDecoder;
 use schemas::{Registry, glue};
 use std::collections::BTreeSet;
@@ -254,6 +256,11 @@ impl Format {
         if registry.schemas.is_glue() {
             return Ok(Box::new(glue::GlueDecoder::new(decoder, registry)));
         }
+        let mut read = declared::with_names(&schema.project(columns).map_err(from_arrow)?);
+        if self.changes() {
+            read = debezium::events::envelope(&read);
+        }
+        let decoder = Box::new(EncryptionCheck::new(decoder, registry.clone(), read.fields().clone()));
         Ok(Box::new(GuidDecoder::new(decoder, registry)))
     }
 

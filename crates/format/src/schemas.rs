@@ -4,6 +4,7 @@
 //! the schemas by id. It is queried before records are decoded, so that decoding itself never waits. A byte 1 and a [`Guid`] may stand in
 //! place of the zero byte and the id.
 
+pub mod encryption;
 pub mod glue;
 pub(crate) mod guids;
 pub(crate) mod readers;
@@ -11,6 +12,7 @@ pub(crate) mod readers;
 use crate::column_mapping::with_advice;
 use crate::conversion::scalar::format_uuid;
 use arrow::array::BinaryArray;
+use encryption::EncryptionRule;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::collections::HashMap;
 use std::fmt;
@@ -45,6 +47,15 @@ pub struct RegisteredSchema {
     pub text: String,
     /// The texts that it refers to, directly or indirectly, with the names that it uses for them.
     pub references: Vec<(String, String)>,
+    /// The rules by which producers encrypt its records.
+    pub encryption: Vec<EncryptionRule>,
+}
+
+impl RegisteredSchema {
+    /// A schema without rules.
+    pub fn new(language: Language, text: String, references: Vec<(String, String)>) -> Self {
+        RegisteredSchema { language, text, references, encryption: Vec::new() }
+    }
 }
 
 /// A version of a subject, and its id.
@@ -196,6 +207,10 @@ impl Registry {
         };
         let subject = self.subject_of(record);
         let Some(version) = self.schemas.version(&subject, 0)? else { return Err(refusal) };
+        EncryptionRule::refuse_writing(
+            &version.1.encryption,
+            &format!("schema {} of subject \"{subject}\"", version.0),
+        )?;
         adopt(&version).map_err(|misfit| {
             let error = Error::invalid(format!("{refusal}, and its columns do not fit schema {}: {misfit}", version.0));
             let remedies =

@@ -95,7 +95,7 @@ fn schema() -> SchemaRef {
 
 fn with_registry(kind: Kind, text: Option<&str>) -> (Format, Arc<SingleSchemaRegistry>) {
     let (_, language) = kind(None);
-    let known = text.map(|text| Arc::new(RegisteredSchema { language, text: text.to_owned(), references: Vec::new() }));
+    let known = text.map(|text| Arc::new(RegisteredSchema::new(language, text.to_owned(), Vec::new())));
     let one = Arc::new(SingleSchemaRegistry(Mutex::new(known)));
     let schemas: Arc<dyn SchemaRegistry> = Arc::clone(&one) as Arc<dyn SchemaRegistry>;
     let registry =

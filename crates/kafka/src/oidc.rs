@@ -68,8 +68,9 @@ impl OidcLogin {
             ));
         };
         let authorities = Authorities::read(options, spec.of(CA));
-        let endpoint =
-            url.reveal().and_then(|url| TokenEndpoint::new(&url, authorities)).map_err(|error| about(URL, error))?;
+        let url = url.reveal().map_err(|error| about(URL, error))?;
+        authorities.check_urls([url.as_str()])?;
+        let endpoint = TokenEndpoint::new(&url, authorities).map_err(|error| about(URL, error))?;
         let text = |name: &str| properties.get(name).map(Secret::reveal).transpose();
         if text(METHOD)?.is_some_and(|method| !method.eq_ignore_ascii_case("oidc")) {
             return Err(about(METHOD, Error::invalid("with a token endpoint it must be 'oidc'")));

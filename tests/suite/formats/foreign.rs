@@ -43,7 +43,7 @@ fn types_of_other_subjects_are_inferred() {
     let text = r#"{"type": "record", "name": "Order", "fields": [{"name": "buyer", "type": "people.Person"}]}"#;
     let person = r#"{"type": "record", "name": "people.Person", "fields": [{"name": "age", "type": "int"}]}"#;
     let references = vec![("people.Person".to_owned(), person.to_owned())];
-    let schema = RegisteredSchema { language: Language::Avro, text: text.into(), references };
+    let schema = RegisteredSchema::new(Language::Avro, text.into(), references);
     let columns = avro_inference::columns_of(&avro_messages::self_contained(&schema).unwrap(), false, true).unwrap();
     assert_eq!(columns[0].data_type().to_string(), "Struct(\"age\": Int32)");
 }
@@ -158,7 +158,7 @@ struct Registered(Vec<Value>);
 impl SchemaRegistry for Registered {
     fn schema(&self, id: u32) -> Result<Option<Arc<RegisteredSchema>>> {
         let text = self.0[id as usize].to_string();
-        Ok(Some(Arc::new(RegisteredSchema { language: Language::Avro, text, references: Vec::new() })))
+        Ok(Some(Arc::new(RegisteredSchema::new(Language::Avro, text, Vec::new()))))
     }
 
     fn id_of(&self, _subject: &str, schema: &RegisteredSchema) -> Result<u32> {

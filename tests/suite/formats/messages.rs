@@ -248,7 +248,7 @@ fn schemas_that_refer_to_others_are_read_with_them() {
     let shelf = Arc::new(Shelf::default());
     let add = |language, text: &str, references: &[(&str, &str)]| {
         let references = references.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
-        let schema = RegisteredSchema { language, text: text.to_owned(), references };
+        let schema = RegisteredSchema::new(language, text.to_owned(), references);
         shelf.id_of("s", &schema).unwrap() as u8
     };
     let avro = |registry| Format::Avro(avro_messages::Settings { registry, ..Default::default() });

@@ -3,11 +3,13 @@
 use super::login::Login;
 use super::{NEW_SCHEMA_TIMEOUT, Name, REQUEST_TIMEOUT, RETRY, read_body};
 use crate::certificates::{Authorities, is_about_certificate, is_server_untrusted};
-use crate::retry::{Failure, describe};
-use highwater_core::error::{Error, Result, nearest};
+use crate::redirects::within_origin;
+use crate::retry::{Failure, describe, is_transient};
+use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::{Clock, SystemClock};
 use highwater_format::protobuf::imports_of;
+use highwater_format::schemas::encryption::EncryptionRule;
 use highwater_format::schemas::{Language, RegisteredSchema};
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
@@ -134,7 +136,11 @@ impl Confluent {
         if let Some((name, value)) = query {
             url.query_pairs_mut().append_pair(name, value);
         }
-        let client = self.login.identify(self.authorities.client()?)?.timeout(REQUEST_TIMEOUT).build()?;
+        let mut client = self.login.identify(self.authorities.client()?)?.timeout(REQUEST_TIMEOUT);
+        if self.login.has_credentials() {
+            client = client.redirect(within_origin());
+        }
+        let client = client.build()?;
         let method = if body.is_some() { Method::POST } else { Method::GET };
         let request =
             client.request(method, url).header("accept", "application/vnd.schemaregistry.v1+json, application/json");
@@ -163,8 +169,11 @@ impl Confluent {
                     let error = Error::invalid(format!("the service denies access: {status}")).external();
                     Err(error.help(self.login.help()).into())
                 }
-                _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
-                    Err(Failure::of_status(status, response.headers(), self.clock.wall()))
+                _ if is_transient(status) => Err(Failure::of_status(status, response.headers(), self.clock.wall())),
+                _ if status.is_redirection() => {
+                    let error =
+                        Error::invalid(format!("it answers {status}, and a login is not sent to another origin"));
+                    Err(error.external().help("write the address that it redirects to in 'schema.registry.url'").into())
                 }
                 _ => {
                     let response_body = response_body.unwrap_or_default();
@@ -215,7 +224,8 @@ impl Confluent {
             _ => context_of(response["subject"].as_str().unwrap_or_default()),
         };
         let references = self.references(&response, context, timeout)?;
-        Ok(Some(RegisteredSchema { language, text: text.to_owned(), references }))
+        let encryption = EncryptionRule::all_of(&response);
+        Ok(Some(RegisteredSchema { language, text: text.to_owned(), references, encryption }))
     }
 
     /// Fetches the name and text of each schema that `schema`, a response of the registry, refers to, directly or indirectly.
@@ -276,6 +286,7 @@ impl Confluent {
 
     /// The id of `schema` under `subject`. With `registers` a missing one is added, and so are the files that it imports.
     pub(super) fn id_of(&self, subject: &str, schema: &RegisteredSchema, registers: bool) -> Result<u32> {
+        self.refuse_encrypted_subject(subject)?;
         let mut imported: Vec<Value> = Vec::new();
         let references_of = |text: &str, imported: &[Value]| {
             let names = if imported.is_empty() { Vec::new() } else { imports_of(text) };
@@ -295,7 +306,20 @@ impl Confluent {
         }
         let references = references_of(&schema.text, &imported);
         let response = self.post(subject, schema.language, &schema.text, &references, registers)?;
+        EncryptionRule::refuse_writing(&EncryptionRule::all_of(&response), "the table's schema")?;
         id_in(&response).ok_or_else(|| Error::invalid("the registry returned no id for the schema"))
+    }
+
+    /// Fails if the newest version of `subject` has an encryption rule. A new version would inherit it, and an older one would evade it.
+    fn refuse_encrypted_subject(&self, subject: &str) -> Result<()> {
+        match self.request(Request { path: &["subjects", subject, "versions", "latest"], ..Request::default() }) {
+            Ok(Response::Found(newest)) => {
+                EncryptionRule::refuse_writing(&EncryptionRule::all_of(&newest), "its newest version")
+            }
+            Err(error) if error.kind() == ErrorKind::Unavailable => Err(error),
+            // A client may have only the right to look up its own schema, and the answer to that has its rules.
+            _ => Ok(()),
+        }
     }
 
     /// Looks the schema `text` up under `subject`, or `registers` it there.

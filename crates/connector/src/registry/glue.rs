@@ -3,7 +3,7 @@
 use super::{REQUEST_TIMEOUT, RETRY, parse_guid, read_body};
 use crate::aws::Identity;
 use crate::certificates::Authorities;
-use crate::retry::Failure;
+use crate::retry::{Failure, is_transient};
 use bytes::Bytes;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
@@ -85,9 +85,7 @@ impl Glue {
         match exception {
             NOT_FOUND => Ok(Err(NOT_FOUND)),
             EXISTS => Ok(Err(EXISTS)),
-            _ if status.is_server_error() || status.as_u16() == 429 || TRANSIENT.contains(&exception) => {
-                Err(Failure::Transient(reason, None))
-            }
+            _ if is_transient(status) || TRANSIENT.contains(&exception) => Err(Failure::Transient(reason, None)),
             _ => {
                 let help = format!("check 'aws.region', and that the identity may glue:{action}");
                 Err(Error::invalid(reason).external().help(help).into())
@@ -125,7 +123,7 @@ impl Glue {
         let text = version["SchemaDefinition"]
             .as_str()
             .ok_or_else(|| Error::data("the registry's response has no schema text"))?;
-        Ok(Some(RegisteredSchema { language, text: text.to_owned(), references: Vec::new() }))
+        Ok(Some(RegisteredSchema::new(language, text.to_owned(), Vec::new())))
     }
 
     /// The UUID of the version of `subject` that has `age` newer ones.

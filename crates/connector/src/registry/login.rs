@@ -149,6 +149,11 @@ impl Login {
         Ok(Login { method, headers, certificate })
     }
 
+    /// True if requests say who sends them.
+    pub(super) fn has_credentials(&self) -> bool {
+        !matches!(self.method, Method::None) || self.certificate.is_some()
+    }
+
     /// Adds the client certificate to `client`.
     pub(super) fn identify(&self, client: ClientBuilder) -> Result<ClientBuilder> {
         let Some((certificate, key)) = &self.certificate else { return Ok(client) };

@@ -195,10 +195,7 @@ impl AvroEncoder {
         let candidate = |text: String, types: &Types| -> Result<Candidate> {
             // a derived schema has a coarser unit only for a time with fewer digits, and Flink's TIME has none by default
             let values = Arc::new(RowEncoder::new(schema, types, is_derived.then_some(0))?);
-            Ok(Candidate {
-                schema: RegisteredSchema { language: Language::Avro, text, references: Vec::new() },
-                values,
-            })
+            Ok(Candidate { schema: RegisteredSchema::new(Language::Avro, text, Vec::new()), values })
         };
         let text = own_schema(schema, settings)?;
         let types = parse(&text)?;

@@ -8,6 +8,7 @@
 
 use crate::debezium::connect::DECIMAL;
 use crate::declared::same_name;
+use crate::schemas::encryption::tags_of;
 use crate::time_types::Meaning;
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use serde_json::Value;
@@ -93,6 +94,8 @@ pub(crate) struct RecordField {
     pub aliases: Vec<String>,
     pub kind: TypeId,
     pub default: Option<Value>,
+    /// The tags by which Confluent's rules find it.
+    pub tags: Vec<String>,
 }
 
 /// The types of a schema.
@@ -283,7 +286,8 @@ impl Types {
                     let kind = self.add(member(field, "type")?, namespace)?;
                     let aliases = field["aliases"].as_array().into_iter().flatten();
                     let aliases = aliases.filter_map(|alias| alias.as_str().map(str::to_owned)).collect();
-                    fields.push(RecordField { name, aliases, kind, default: field.get("default").cloned() });
+                    let default = field.get("default").cloned();
+                    fields.push(RecordField { name, aliases, kind, default, tags: tags_of(field) });
                 }
                 self.types[id].0 = Type::Record(fields);
             }

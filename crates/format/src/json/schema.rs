@@ -3,6 +3,7 @@
 //! Records are read by the table's columns, and are not validated against their schema. The schema of written records follows from the
 //! columns, or is the newest one of the subject.
 
+pub(crate) mod tags;
 mod types;
 
 pub(crate) use types::{columns_of, describes_changes};
@@ -96,7 +97,7 @@ impl FramedEncoder {
         let mut schema = object_schema(self.columns.fields());
         schema["$schema"] = "http://json-schema.org/draft-07/schema#".into();
         schema["title"] = TITLE.into();
-        let schema = RegisteredSchema { language: Language::Json, text: schema.to_string(), references: Vec::new() };
+        let schema = RegisteredSchema::new(Language::Json, schema.to_string(), Vec::new());
         self.registry.id_of(TITLE, &schema)
     }
 

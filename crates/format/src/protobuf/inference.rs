@@ -7,10 +7,11 @@ use crate::column_mapping::warn_not_inferred;
 use crate::conversion::path_of;
 use crate::inference::identity::with_number;
 use crate::schemas::RegisteredSchema;
+use crate::schemas::encryption::TaggedField;
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use highwater_core::batch::variant::variant_type;
 use highwater_core::error::{Error, Result};
-use prost_reflect::{FieldDescriptor, Kind, MapKey, MessageDescriptor};
+use prost_reflect::{FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
 
 /// Limit of the fields at all depths. A message type may be used many times, so a short schema can have any number.
 const FIELDS_MAX: usize = 10_000;
@@ -25,9 +26,28 @@ pub fn declared_columns(message: &DeclaredMessage) -> Result<Fields> {
 
 /// The name and the columns of the message type in `schema` whose indexes `body` begins with.
 pub(crate) fn written_message(schema: &RegisteredSchema, body: &[u8]) -> Result<(String, Fields)> {
-    let declarations = Declarations::of(schema)?;
-    let message = place_of(body).and_then(|(place, _)| declarations.message(&place)).map_err(Error::data)?;
+    let message = written_descriptor(schema, body)?;
     Ok((message.full_name().to_owned(), columns_of(&message)?))
+}
+
+/// The message type in `schema` whose indexes `body` begins with.
+pub(crate) fn written_descriptor(schema: &RegisteredSchema, body: &[u8]) -> Result<MessageDescriptor> {
+    let declarations = Declarations::of(schema)?;
+    place_of(body).and_then(|(place, _)| declarations.message(&place)).map_err(Error::data)
+}
+
+/// The fields of `message`, with the tags in their options.
+pub(crate) fn tagged_fields(message: &MessageDescriptor) -> Vec<TaggedField<MessageDescriptor>> {
+    let tagged = message.fields().map(|field| {
+        let tags = field_meta(&field, "tags");
+        let tags = tags.iter().filter_map(Value::as_list).flatten().filter_map(Value::as_str);
+        TaggedField {
+            names: vec![field.name().to_owned()],
+            tags: tags.map(str::to_owned).collect(),
+            records: Vec::from_iter(field.kind().as_message().cloned()),
+        }
+    });
+    tagged.collect()
 }
 
 /// The columns of the message type `name` in `schema`, or of its first one if the name is empty.
@@ -117,10 +137,15 @@ impl Inference {
 
 /// The scale that Kafka Connect notes in the options of a decimal `field`.
 fn decimal_scale(field: &FieldDescriptor) -> Option<i8> {
+    let parameters = field_meta(field, "params")?;
+    let scale = parameters.as_map()?.get(&MapKey::String("scale".into()))?.as_str()?;
+    scale.parse().ok().filter(|scale| (0..=38).contains(scale))
+}
+
+/// The member `name` of the option in which Confluent's tools describe `field`.
+fn field_meta(field: &FieldDescriptor, name: &str) -> Option<Value> {
     let extension = field.parent_pool().get_extension_by_name("confluent.field_meta")?;
     let options = field.options();
     let meta = options.get_extension(&extension);
-    let parameters = meta.as_message()?.get_field_by_name("params")?;
-    let scale = parameters.as_map()?.get(&MapKey::String("scale".into()))?.as_str()?;
-    scale.parse().ok().filter(|scale| (0..=38).contains(scale))
+    Some(meta.as_message()?.get_field_by_name(name)?.into_owned())
 }

@@ -29,7 +29,7 @@ pub(super) fn declared(schema: &SchemaRef, settings: &Settings) -> Result<Declar
         return Ok(message.clone());
     }
     let source = proto_of(schema)?;
-    let registered = RegisteredSchema { language: Language::Protobuf, text: source.clone(), references: Vec::new() };
+    let registered = RegisteredSchema::new(Language::Protobuf, source.clone(), Vec::new());
     let (pool, _) = compiled_text(&registered).map_err(|error| {
         unsupported_schema("protobuf", format!("no message follows from the columns: {error}"))
             .help("change the columns, or specify the message with 'protobuf.descriptor'")
@@ -193,7 +193,7 @@ impl ProtobufEncoder {
             .help("give 'protobuf.descriptor' a .proto file")
         })?;
         let place = Numbering::of(&text).place(descriptor);
-        let schema = RegisteredSchema { language: Language::Protobuf, text, references: imports.clone() };
+        let schema = RegisteredSchema::new(Language::Protobuf, text, imports.clone());
         let id = registry.id_of(descriptor.full_name(), &schema)?;
         Writer::new(descriptor, &self.schema, [frame(id).as_slice(), &place].concat())
     }

@@ -9,7 +9,7 @@ use crate::storage::stores::Stores;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use highwater_connector::certificates::Authorities;
-use highwater_connector::retry::Failure;
+use highwater_connector::retry::{Failure, is_transient};
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
@@ -145,13 +145,11 @@ impl Client {
             headers.retain(|(other, _)| *other != name);
             headers.extend((!value.text.is_empty()).then(|| (name, Secret::new(&value.text))));
         }
-        Ok(Client {
-            authorities: Authorities::read(options, (&CA_CERTIFICATE).into()),
-            headers,
-            login: Login::of(options, uri, stores)?,
-            http: OnceLock::new(),
-            retry_at: Mutex::default(),
-        })
+        let login = Login::of(options, uri, stores)?;
+        let authorities = Authorities::read(options, (&CA_CERTIFICATE).into());
+        let token_url = if let Login::Credential { url, .. } = &login { url.as_str() } else { uri };
+        authorities.check_urls([uri, token_url])?;
+        Ok(Client { authorities, headers, login, http: OnceLock::new(), retry_at: Mutex::default() })
     }
 
     pub fn get(&self, url: &str, clock: &dyn Clock) -> Result<Response> {
@@ -289,7 +287,7 @@ impl Client {
             Failure::Transient(reason, _) => Error::unavailable(reason),
             Failure::Permanent(error) => error,
         })?;
-        if response.status.is_server_error() || matches!(response.status.as_u16(), 408 | 429) {
+        if is_transient(response.status) {
             if let Failure::Transient(_, Some(pause)) = Failure::of_status(response.status, &headers, clock.wall()) {
                 *self.retry_at.lock().unwrap_or_else(PoisonError::into_inner) =
                     clock.monotonic() + pause.min(RETRY_AFTER_MAX);

@@ -60,6 +60,19 @@ pub(crate) fn describes_changes(schema: &RegisteredSchema) -> bool {
     matches!(Node::parse(schema).map(|root| root.data_type()), Ok(DataType::Struct(fields)) if changed_rows(&fields).is_some())
 }
 
+/// The definition that `document`, one of `documents`, calls `reference`, and the document that has it.
+pub(super) fn resolve<'a>(
+    documents: &'a [(&str, Value)],
+    reference: &str,
+    document: &'a Value,
+) -> Option<(&'a Value, &'a Value)> {
+    let (name, pointer) = reference.split_once('#').unwrap_or((reference, ""));
+    let is_named =
+        |(own, root): &&(&str, Value)| own.rsplit('/').next() == name.rsplit('/').next() || root["$id"] == name;
+    let document = if name.is_empty() { document } else { &documents.iter().find(is_named)?.1 };
+    Some((document.pointer(pointer)?, document))
+}
+
 struct Parser<'a> {
     /// The schema itself, under an empty name, and those that it refers to.
     documents: &'a [(&'a str, Value)],
@@ -78,7 +91,9 @@ impl<'a> Parser<'a> {
         }
         self.open.push(schema);
         let mut node = self.own_node(schema, document);
-        if let Some((target, document)) = schema["$ref"].as_str().and_then(|name| self.resolve(name, document)) {
+        if let Some((target, document)) =
+            schema["$ref"].as_str().and_then(|name| resolve(self.documents, name, document))
+        {
             node = node.and(self.node(target, document));
         }
         let listed = |key: &str| schema[key].as_array().into_iter().flatten();
@@ -87,15 +102,6 @@ impl<'a> Parser<'a> {
         node = branches.reduce(Node::or).into_iter().fold(node, Node::and);
         self.open.pop();
         node
-    }
-
-    /// The definition called `reference`, and its document.
-    fn resolve(&self, reference: &str, document: &'a Value) -> Option<(&'a Value, &'a Value)> {
-        let (name, pointer) = reference.split_once('#').unwrap_or((reference, ""));
-        let is_named =
-            |(own, root): &&(&str, Value)| own.rsplit('/').next() == name.rsplit('/').next() || root["$id"] == name;
-        let document = if name.is_empty() { document } else { &self.documents.iter().find(is_named)?.1 };
-        Some((document.pointer(pointer)?, document))
     }
 
     /// The values that `schema` allows by its types and constants.
