@@ -1,11 +1,13 @@
 //! Requests about the cluster, its topics and their configuration.
 
+use crate::entry::JournalEntry;
 use crate::protocol::{ApiResult, ErrorCode, Request, SUPPORTED, code};
 use crate::server::Server;
 use crate::transactions;
 use crate::wire::{Reader, WireResult, Writer};
 
 const CLUSTER_ID: &str = "highwater-development";
+const CLEANUP_POLICY: &str = "cleanup.policy";
 /// Id of the only broker.
 const BROKER_ID: i32 = 1;
 /// Kafka's numbers for resource types, for the source of a configuration value, and for its type.
@@ -125,14 +127,15 @@ impl Server {
             let (name, partitions) = (input.text()?, input.i32()?);
             input.i16()?; // replication factor: always one
             let assigned = input.list(|input| Ok((input.i32()?, input.list(Reader::i32)?)))?;
-            // Settings are accepted and have no effect; DescribeConfigs reports those in force.
-            input.list(|input| Ok((input.text()?, input.text_or_null()?)))?;
+            // Settings have no effect. The policy is kept, because clients treat a compacted topic differently.
+            let settings = input.list(|input| Ok((input.text()?, input.text_or_null()?)))?;
+            let policy = settings.into_iter().find(|(name, _)| name == CLEANUP_POLICY).and_then(|(_, value)| value);
             let partitions = match partitions {
                 _ if !assigned.is_empty() => assigned.len() as i32,
                 -1 => self.config.default_partitions,
                 wanted => wanted,
             };
-            Ok((name, partitions))
+            Ok((name, partitions, policy))
         })?;
         input.i32()?; // timeout
         let only_check = request.version >= 1 && input.bool()?;
@@ -140,11 +143,14 @@ impl Server {
             out.i32(0);
         }
         let mut coordinator = self.coordinator();
-        out.list(&topics, |out, (name, partitions)| {
-            let result = match only_check {
+        out.list(&topics, |out, (name, partitions, policy)| {
+            let mut result = match only_check {
                 true => coordinator.check_new_topic(&self.topics, name, *partitions),
                 false => coordinator.create_topic(&self.topics, name, *partitions),
             };
+            if let Some(policy) = policy.clone().filter(|_| result.is_ok() && !only_check) {
+                result = coordinator.record(JournalEntry::CleanupPolicy { name: name.clone(), policy });
+            }
             out.text(name);
             out.i16(code(&result));
             if request.version >= 1 {
@@ -230,10 +236,11 @@ impl Server {
     /// Configuration of a topic or the broker, under Kafka's names.
     fn settings_of(&self, kind: i8, name: &str) -> ApiResult<Vec<(&'static str, String)>> {
         let batch_bytes_max = self.config.batch_bytes_max().to_string();
+        let policy = self.coordinator().state().cleanup_policies.get(name).cloned();
         match kind {
             TOPIC if self.topics.get(name).is_none() => Err(ErrorCode::UnknownTopicOrPartition),
             TOPIC => Ok(vec![
-                ("cleanup.policy", "delete".into()),
+                (CLEANUP_POLICY, policy.unwrap_or_else(|| "delete".into())),
                 ("compression.type", "producer".into()),
                 ("max.message.bytes", batch_bytes_max),
                 ("message.timestamp.type", "CreateTime".into()),

@@ -43,6 +43,11 @@ pub enum JournalEntry {
     TopicDeleted {
         name: String,
     },
+    /// A topic was created with a `cleanup.policy`.
+    CleanupPolicy {
+        name: String,
+        policy: String,
+    },
     /// A transactional producer began a new epoch.
     Producer {
         transactional_id: String,
@@ -109,6 +114,8 @@ pub struct BrokerState {
     pub next_producer_id: i64,
     /// Id and number of partitions by name.
     pub topics: BTreeMap<String, (i64, i32)>,
+    /// The `cleanup.policy` of the topics that were created with one.
+    pub cleanup_policies: BTreeMap<String, String>,
     pub transactions: BTreeMap<String, Transaction>,
     pub offsets: BTreeMap<String, BTreeMap<TopicPartition, Committed>>,
 }
@@ -125,8 +132,12 @@ impl BrokerState {
                 self.next_topic_id = self.next_topic_id.max(id + 1);
                 self.topics.insert(name, (id, partitions));
             }
+            JournalEntry::CleanupPolicy { name, policy } => {
+                self.cleanup_policies.insert(name, policy);
+            }
             JournalEntry::TopicDeleted { name } => {
                 self.topics.remove(&name);
+                self.cleanup_policies.remove(&name);
                 for transaction in self.transactions.values_mut() {
                     // `places` stays: a transaction is open until it ends, even if its topics are deleted.
                     transaction.pending.retain(|(_, place), _| place.topic != name);
@@ -191,6 +202,9 @@ impl BrokerState {
         }
         for (name, (id, partitions)) in &self.topics {
             entries.push(JournalEntry::Topic { name: name.clone(), id: *id, partitions: *partitions });
+        }
+        for (name, policy) in &self.cleanup_policies {
+            entries.push(JournalEntry::CleanupPolicy { name: name.clone(), policy: policy.clone() });
         }
         for (group, offsets) in &self.offsets {
             let offsets = offsets.iter().map(|(place, committed)| (place.clone(), committed.clone())).collect();
@@ -285,6 +299,11 @@ impl JournalEntry {
                 out.i8(10);
                 out.i64(*number);
             }
+            JournalEntry::CleanupPolicy { name, policy } => {
+                out.i8(11);
+                out.text(name);
+                out.text(policy);
+            }
         }
         writer.into_bytes()
     }
@@ -319,6 +338,7 @@ impl JournalEntry {
             8 => JournalEntry::Offsets { group: input.text()?, offsets: input.list(read_offset)? },
             9 => JournalEntry::GroupDeleted { group: input.text()? },
             10 => JournalEntry::Instance { number: input.i64()? },
+            11 => JournalEntry::CleanupPolicy { name: input.text()?, policy: input.text()? },
             _ => return Err(Disconnect("unknown kind of ledger entry")),
         };
         if input.is_empty() { Ok(entry) } else { Err(Disconnect("ledger entry is too long")) }
@@ -372,6 +392,7 @@ mod tests {
             JournalEntry::Instance { number: -7 },
             JournalEntry::Topic { name: "in".into(), id: 4, partitions: 2 },
             JournalEntry::Topic { name: "out".into(), id: 5, partitions: 2 },
+            JournalEntry::CleanupPolicy { name: "out".into(), policy: "compact".into() },
             JournalEntry::Producer { transactional_id: id(), producer_id: 9, epoch: 0, timeout_ms: 60_000 },
             JournalEntry::PartitionsAdded { transactional_id: id(), places: vec![place("out")] },
             JournalEntry::GroupAdded { transactional_id: id(), group: "g".into() },

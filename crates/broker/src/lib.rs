@@ -16,7 +16,7 @@
 //!
 //! Each connection has a thread that handles its requests in order. One more thread handles timeouts. There are no
 //! static members, ACLs, quotas, compaction, per-topic settings, or requests in Kafka's flexible encoding (clients that
-//! need those versions cannot connect).
+//! need those versions cannot connect). A topic's `cleanup.policy` is only reported.
 
 #![allow(missing_docs, reason = "not a part of the documented API")]
 

@@ -1,5 +1,7 @@
 //! The topics that a pipeline writes, as its sinks describe them to its sources. A source with a pattern must not read them in a loop.
 
+use std::sync::{Arc, Mutex};
+
 /// The topics of one sink.
 #[derive(Debug, Clone)]
 pub struct WrittenTopics {
@@ -13,6 +15,18 @@ pub struct WrittenTopics {
     pub pattern: Option<String>,
     /// The topic for its markers; none if it does not write exactly once.
     pub progress: Option<String>,
+    /// The sources that feed the sink and may match some topics of its `pattern`. They add themselves, and the sink refuses a row that
+    /// names such a topic.
+    pub readers: Arc<Mutex<Vec<PatternReader>>>,
+}
+
+/// A table that reads the topics of a pattern.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PatternReader {
+    /// Its name.
+    pub table: String,
+    /// Its regular expression.
+    pub pattern: String,
 }
 
 /// The topics of a pipeline's sinks, as seen from one source.

@@ -12,6 +12,7 @@ use crate::oauth::{EXTENSIONS, TokenSource, Tokens, parse_extensions};
 use crate::oidc::{self, OidcLogin};
 use crate::refusal::STATISTICS_INTERVAL;
 use crate::renewal::{self, Monitored};
+use crate::security::Security;
 use crate::token::UNNAMED;
 use highwater_connector::aws::CredentialChain;
 use highwater_connector::certificates::system_authorities;
@@ -78,10 +79,11 @@ pub(crate) struct Connection {
     pub(crate) aws_credentials: Option<CredentialChain>,
     /// `sasl.jaas.config`, if it can be read only once its references are resolved.
     jaas: Option<Secret>,
+    security: Security,
 }
 
 /// Not one of librdkafka's own properties: it requests tokens by a callback.
-const TOKEN: &str = "sasl.oauthbearer.token";
+pub(crate) const TOKEN: &str = "sasl.oauthbearer.token";
 
 /// Properties for both sides.
 const COMMON: &[&str] = &[
@@ -230,6 +232,8 @@ impl Connection {
                 error.help(format!("add 'properties.{TOKEN}' = '${{file:/path}}', or 'properties.{}'", oidc::URL))
             );
         }
+        let security = Security::read(options);
+        security.check_unresolved(&properties)?;
         Ok(Connection {
             bootstrap,
             identity: identity(options),
@@ -238,6 +242,7 @@ impl Connection {
             extensions,
             aws_credentials: None,
             jaas,
+            security,
         })
     }
 
@@ -335,6 +340,7 @@ impl Connection {
             }
             config.set(name, revealed);
         }
+        self.security.check(&self.properties)?;
         if let Some(text) = &self.jaas {
             for (name, value) in
                 text.reveal().and_then(|text| jaas::login(&text).map_err(Error::external)).map_err(jaas::about)?
@@ -562,7 +568,7 @@ mod tests {
     fn the_login_of_a_java_client_is_passed_on() {
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
         let password = |jaas: &str| -> Result<String> {
-            let config = read(Side::Sink, &[(JAAS, jaas)])?.client(&context, &[])?;
+            let config = read(Side::Sink, &[("security.protocol", "SASL_SSL"), (JAAS, jaas)])?.client(&context, &[])?;
             assert_eq!((config.get("sasl.username"), config.get(JAAS)), (Some("shop"), None));
             Ok(config.get("sasl.password").unwrap().to_owned())
         };

@@ -4,11 +4,14 @@ mod request;
 
 use crate::client::{ClusterClient, refused_with};
 use crate::config::Connection;
-use highwater_connector::{Context, OptionSpec, Options, Preset, Secret, Takes};
+use crate::record::Layout;
+use crate::topics::Topics;
+use highwater_connector::{Changes, Context, OptionSpec, Options, Preset, Secret, Takes};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use rdkafka::client::ClientContext;
 use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::metadata::Metadata;
 use request::{NewTopic, Refusal};
 use std::time::Duration;
 use tracing::info;
@@ -39,13 +42,30 @@ pub(crate) const CONFIG: OptionSpec = OptionSpec::both(
     "topic.config.*",
     Takes::Text,
     Preset::None("the cluster's"),
-    "with `topic.create`: a new topic's settings, such as `topic.config.retention.ms` and `topic.config.cleanup.policy`",
+    "with `topic.create`: a new topic's settings; that of a sink with a `PRIMARY KEY` is compacted, unless they have a `cleanup.policy` or a retention",
 );
+
+const CLEANUP_POLICY: &str = "cleanup.policy";
+
+/// The settings by which a table says itself which records its topic keeps.
+const CLEANUP_SETTINGS: [&str; 3] = [CLEANUP_POLICY, "retention.ms", "retention.bytes"];
+
+/// Kafka's default retention. A reader that stops for less than that must not be harmed by compaction.
+const WEEK_MS: &str = "604800000";
+
+/// The topics that a sink writes, and the properties that it gives to new ones.
+#[derive(Clone, Copy)]
+pub(crate) struct Targets<'a> {
+    pub(crate) topics: &'a Topics,
+    pub(crate) creation: Option<&'a Creation>,
+}
 
 /// Properties of a new topic; -1 stands for the cluster's default.
 pub(crate) struct Creation {
     partitions: i32,
     replication: i32,
+    /// The topics whose highest replication factor it gets, if that is higher.
+    replicated_like: Option<Topics>,
     config: Vec<(String, Secret)>,
     /// Further settings, which are left out if the cluster refuses the topic with them.
     tuning: &'static [(&'static str, &'static str)],
@@ -62,15 +82,37 @@ impl Creation {
         let partitions = options.if_given(&PARTITIONS, Options::whole)?.unwrap_or(-1);
         let replication = options.if_given(&REPLICATION, Options::whole)?.unwrap_or(-1);
         let config = options.each(&CONFIG).map(|(name, option)| (name.to_owned(), Secret::new(&option.text))).collect();
-        Ok(Some(Creation { partitions, replication, config, tuning: &[], help: None }))
+        Ok(Some(Creation { partitions, replication, config, ..Creation::by_default() }))
     }
 
-    /// A compacted topic, which keeps the newest record of each key, with so many partitions. `help` is the advice for a refusal.
-    pub(crate) fn compacted(partitions: usize, help: String) -> Self {
+    /// A topic with the cluster's defaults.
+    pub(crate) fn by_default() -> Self {
+        Creation { partitions: -1, replication: -1, replicated_like: None, config: Vec::new(), tuning: &[], help: None }
+    }
+
+    /// Makes the topic keep the newest record of each key for ever. The table has this `layout`, whose keys identify its rows.
+    pub(crate) fn keeping_keys(mut self, layout: &Layout) -> Self {
+        if self.config.iter().any(|(name, _)| CLEANUP_SETTINGS.contains(&name.as_str())) {
+            return self;
+        }
+        self.config.push((CLEANUP_POLICY.to_owned(), Secret::new("compact")));
+        // A reader of upserts may miss any record but a tombstone, which by default stays for a day. A reader of events needs each one.
+        self.tuning = if layout.carries() == Changes::Keyed {
+            &[("delete.retention.ms", WEEK_MS)]
+        } else {
+            &[("min.compaction.lag.ms", WEEK_MS)]
+        };
+        self
+    }
+
+    /// A topic with so many partitions for the markers of `targets`, which must survive the loss of a broker if those do. `help` is the
+    /// advice for a refusal.
+    pub(crate) fn for_markers(partitions: usize, targets: Targets, help: String) -> Self {
         Creation {
             partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
-            replication: -1,
-            config: vec![("cleanup.policy".to_owned(), Secret::new("compact"))],
+            replication: targets.creation.map_or(-1, |creation| creation.replication),
+            replicated_like: Some(targets.topics.clone()),
+            config: vec![(CLEANUP_POLICY.to_owned(), Secret::new("compact"))],
             // small segments: the newest one is not compacted, and a reader has to read all of it
             tuning: &[("segment.bytes", "16777216"), ("segment.ms", "86400000")],
             help: Some(help),
@@ -124,11 +166,13 @@ impl Creation {
                     .help("submit the pipeline, or create the topic first"));
             }
 
-            let settings = config.iter().map(|(name, value)| (*name, value.as_str())).chain(tuning.iter().copied());
+            let is_unset = |(name, _): &(&str, &str)| config.iter().all(|(given, _)| given != name);
+            let given = config.iter().map(|(name, value)| (*name, value.as_str()));
+            let settings = given.chain(tuning.iter().copied().filter(is_unset));
             let new = NewTopic {
                 name: topic,
                 partitions: self.partitions,
-                replication: self.replication,
+                replication: self.replication_in(&metadata),
                 settings: settings.collect(),
                 is_validation,
             };
@@ -149,9 +193,13 @@ impl Creation {
                     "let this user Create the topic (an ACL at the broker), or create it beforehand",
                 ),
                 _ if is_transient(code) => Error::unavailable(format!("it is not created yet: {reason}")),
-                // Managed clusters limit or forbid the settings of segments, and use different codes to say so.
+                // Managed clusters limit or forbid the settings of segments and of compaction, and use different codes to say so.
                 _ if !tuning.is_empty() => {
-                    info!(topic, reason, "kafka: the topic is refused; retrying with the cluster's segment settings");
+                    info!(
+                        topic,
+                        reason,
+                        "kafka: the topic is refused; retrying with the cluster's settings for segments and compaction"
+                    );
                     tuning = &[];
                     continue;
                 }
@@ -165,6 +213,15 @@ impl Creation {
             }
             std::thread::sleep(RETRY_PAUSE);
         }
+    }
+
+    /// The replication factor to ask for, in a cluster with this `metadata`.
+    fn replication_in(&self, metadata: &Metadata) -> i32 {
+        let Some(targets) = &self.replicated_like else { return self.replication };
+        let existing = metadata.topics().iter().filter(|topic| targets.includes(topic.name()));
+        let factors = existing.flat_map(|topic| topic.partitions()).map(|partition| partition.replicas().len() as i32);
+        // No default is lower than 1, and the cluster's may be higher.
+        factors.chain([self.replication]).max().filter(|factor| *factor > 1).unwrap_or(-1)
     }
 
     /// `code` and the broker's `message`. That may repeat a setting, so those that were `resolved` from references are masked.

@@ -37,6 +37,7 @@ mod record;
 mod refusal;
 mod renewal;
 pub mod sample;
+mod security;
 mod settings;
 mod shared;
 mod sink;

@@ -41,7 +41,7 @@ pub(crate) struct Limits {
 pub(crate) struct RecordSummary {
     /// See [`encoded_bytes`].
     pub(crate) bytes: usize,
-    /// True if the broker is to judge its size after compression. A staged record is never left to the broker.
+    /// True if the broker is to judge its size after compression.
     pub(crate) is_compressed: bool,
     /// True if it has a key.
     pub(crate) keyed: bool,
@@ -102,6 +102,15 @@ impl Limits {
         }
     }
 
+    /// True if the topic takes a batch whose only record has so many `bytes`. An unknown limit counts as Kafka's default,
+    /// unless the table gives one of its own.
+    pub(crate) fn takes_size(&self, bytes: usize) -> bool {
+        match (self.topic, self.client) {
+            (None, Some(_)) => true,
+            (topic, _) => bytes + BATCH_BYTES <= topic.unwrap_or(TOPIC_BYTES_DEFAULT),
+        }
+    }
+
     /// Fails for a record that the topic would refuse at the time `now`.
     pub(crate) fn check(&self, record: RecordSummary, now: Micros) -> Result<()> {
         let RecordSummary { bytes, is_compressed, keyed, timestamp } = record;
@@ -115,19 +124,19 @@ impl Limits {
                 "raise 'properties.message.max.bytes', or leave it out to use the topic's limit",
             );
         }
-        if let Some(most) = self.topic.filter(|most| !is_compressed && bytes + BATCH_BYTES > *most) {
-            return too_large(
-                "the topic takes",
-                most.saturating_sub(BATCH_BYTES),
-                "raise max.message.bytes of the topic",
-            );
-        }
-        if self.client.or(self.topic).is_none() && bytes + BATCH_BYTES > TOPIC_BYTES_DEFAULT {
-            return too_large(
-                "the topic's limit cannot be read, and by default a topic takes",
-                TOPIC_BYTES_DEFAULT - BATCH_BYTES,
-                "grant DescribeConfigs on the topic, or give its limit in 'properties.message.max.bytes'",
-            );
+        if !is_compressed && !self.takes_size(bytes) {
+            return match self.topic {
+                Some(most) => too_large(
+                    "the topic takes",
+                    most.saturating_sub(BATCH_BYTES),
+                    "raise max.message.bytes of the topic",
+                ),
+                None => too_large(
+                    "the topic's limit cannot be read, and by default a topic takes",
+                    TOPIC_BYTES_DEFAULT - BATCH_BYTES,
+                    "grant DescribeConfigs on the topic, or give its limit in 'properties.message.max.bytes'",
+                ),
+            };
         }
         if self.keyed && !keyed {
             return Err(Error::data("a record has no key, and the topic is compacted").help(

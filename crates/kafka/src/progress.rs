@@ -11,7 +11,7 @@
 use crate::client::{ClusterClient, Presence, refused};
 use crate::config::Connection;
 use crate::consume::{PartitionQueue, QueueItem, is_unreadable_batch, unreadable_batch};
-use crate::create::Creation;
+use crate::create::{Creation, Targets};
 use crate::ids::TopicId;
 use crate::offsets::committed_reader;
 use crate::settings::settings_of;
@@ -120,21 +120,26 @@ pub(crate) struct Progress<'a> {
 
 impl Progress<'_> {
     /// Creates the topic if it is missing, and checks that it keeps its records. Returns the number of its partitions.
-    pub(crate) fn prepare<C: ClientContext>(&self, cluster: &ClusterClient<C>, shard: usize) -> Result<usize> {
-        self.creation(shard).create(self.topic, cluster, self.connection, self.context)?;
+    pub(crate) fn prepare<C: ClientContext>(
+        &self,
+        cluster: &ClusterClient<C>,
+        shard: usize,
+        targets: Targets,
+    ) -> Result<usize> {
+        self.creation(shard, targets).create(self.topic, cluster, self.connection, self.context)?;
         let brokers = self.connection.address(self.context);
         let partitions = cluster.partitions(self.topic, Presence::Known, &brokers, self.context)?;
         self.check_retention()?;
         Ok(partitions.len())
     }
 
-    /// The settings of a new topic, which has a partition for `shard`.
-    pub(crate) fn creation(&self, shard: usize) -> Creation {
+    /// The settings of a new topic, which has a partition for `shard` of a sink with these `targets`.
+    pub(crate) fn creation(&self, shard: usize, targets: Targets) -> Creation {
         let partitions = PARTITIONS_MIN.max(self.context.workers).max(shard + 1);
         let help = format!(
             "create it with {partitions} partitions and cleanup.policy=compact, and let this user read, write and describe it; under prefixed ACLs, set 'sink.id-prefix' or 'sink.progress-topic'; or set 'delivery' = 'at-least-once', which needs no such topic, and writes some records twice after a restart"
         );
-        Creation::compacted(partitions, help)
+        Creation::for_markers(partitions, targets, help)
     }
 
     /// Fails if the topic's settings can be read, and would delete markers.

@@ -300,6 +300,16 @@ impl Layout {
         self.key.is_some() || self.metadata.iter().any(|(_, kind)| *kind == "key")
     }
 
+    /// True if the records of different rows have different keys in a topic, so that compaction keeps each row.
+    pub(crate) fn keys_identify_rows(&self) -> bool {
+        let is_in_key = |column: &usize| match self.metadata.iter().find(|(own, _)| own == column) {
+            Some((_, "topic")) => true,
+            Some((_, "key")) if self.key.is_none() => true,
+            _ => self.key.as_ref().is_some_and(|key| key.columns.contains(column)),
+        };
+        self.writes_keys() && !self.primary.is_empty() && self.primary.iter().all(is_in_key)
+    }
+
     /// The column that names the topic of each row.
     pub(crate) fn topic_column(&self) -> Option<usize> {
         self.metadata.iter().find(|(_, kind)| *kind == "topic").map(|(column, _)| *column)

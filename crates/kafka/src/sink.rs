@@ -121,7 +121,8 @@ impl KafkaSink {
             let error = options.wrong(option, "no column says to which of the topics a row is written");
             return Err(error.help("declare the column topic STRING METADATA, or give the table one 'topic'"));
         }
-        let creation = Creation::read(options)?;
+        let compacts = layout.keys_identify_rows();
+        let creation = Creation::read(options)?.map(|new| if compacts { new.keeping_keys(&layout) } else { new });
         // the records of a PRIMARY KEY replace each other only within one partition
         let is_keyed = !table.primary_key.is_empty();
         let partitioner = match options.choice(&PARTITIONER)? {
@@ -146,6 +147,8 @@ impl KafkaSink {
             allowed: topics,
             producers: Producers { connection, compression, workers, delays: Arc::default() },
             creation,
+            on_demand: compacts.then(|| Creation::by_default().keeping_keys(&layout)),
+            readers: Arc::default(),
             hashes_keys: partitioner == Partitioner::Default && layout.writes_keys(),
             key_partitions: options.if_given(&keys::KEY_PARTITIONS, Options::whole)?,
             state: Mutex::default(),
@@ -191,13 +194,13 @@ impl KafkaSink {
         self.progress_topic.clone().unwrap_or_else(|| prefix + &progress::default_name(&shard.pipeline, &shard.table))
     }
 
-    fn encoder(&self, shard: usize, is_compressed: bool, context: &Context) -> Result<Encoder> {
+    fn encoder(&self, shard: usize, is_staging: bool, context: &Context) -> Result<Encoder> {
         let mut encoder = Encoder {
             destinations: Arc::clone(&self.destinations),
             layout: self.layout.clone(),
             partitioner: self.partitioner,
             shard,
-            is_compressed,
+            is_staging,
             context: context.clone(),
             by_topic: BTreeMap::new(),
         };
@@ -256,12 +259,13 @@ impl Sink for KafkaSink {
             brokers: self.connection().bootstrap.clone(),
             names: self.destinations.listed().to_vec(),
             pattern: self.destinations.allowed.pattern().map(str::to_owned),
+            readers: Arc::clone(&self.destinations.readers),
             progress: (delivery == Delivery::ExactlyOnce).then(|| self.progress_topic.clone().unwrap_or_else(default)),
         })
     }
 
     fn open(&self, shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
-        let encoder = self.encoder(shard, self.producers().compression != "none", context)?;
+        let encoder = self.encoder(shard, false, context)?;
         let shared = match &self.wanted_group {
             Some(group) => SharedProducer::of_group(format!(
                 "{group} {} {}",
@@ -339,7 +343,7 @@ impl Staging for KafkaSink {
     }
 
     fn stager(&self, shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Stager>> {
-        Ok(Box::new(self.encoder(shard, false, context)?))
+        Ok(Box::new(self.encoder(shard, true, context)?))
     }
 
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {

@@ -199,6 +199,9 @@ impl KafkaSource {
         let layout = Layout::read_from(table)?;
         let schema = Arc::clone(layout.reader(columns)?.schema());
         let is_mirrored = options.text(&TABLE_VERSION).is_some();
+        // A reader may start before the keyed sink. Only upserts are sure to have keys, without which a compacted topic takes no record.
+        let is_keyed = layout.gives() == Gives::Upserts && layout.keys_identify_rows();
+        let creation = Creation::read(options)?.map(|new| if is_keyed { new.keeping_keys(&layout) } else { new });
         Ok(KafkaSource {
             inferred: InferredTable::of(table, is_mirrored)?.map(Arc::new),
             is_mirrored,
@@ -208,7 +211,7 @@ impl KafkaSource {
             start,
             bound,
             discovery_interval,
-            creation: Creation::read(options)?,
+            creation,
             layout,
             columns: columns.to_vec(),
             schema,

@@ -4,16 +4,20 @@ use super::keys;
 use super::producer::{Producers, Tuning, with_cluster};
 use super::watch::{Opened, TopicWatch};
 use crate::client::{ClusterClient, Presence};
-use crate::create::Creation;
+use crate::create::{Creation, Targets};
 use crate::ids::{TopicId, known_ids, topic_ids};
 use crate::progress;
+use crate::settings::creates_topics_on_demand;
 use crate::shared::MetadataClient;
 use crate::topics::{Topics, is_topic_name};
 use highwater_connector::Context;
+use highwater_connector::own_topics::PatternReader;
 use highwater_connector::pins::{Pins, SinkRun};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use rdkafka::client::ClientContext;
+use rdkafka::consumer::Consumer;
+use rdkafka::error::RDKafkaErrorCode as Code;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -26,6 +30,10 @@ pub(super) struct Destinations {
     pub(super) allowed: Topics,
     pub(super) producers: Producers,
     pub(super) creation: Option<Creation>,
+    /// Takes the place of a topic that the brokers would create on demand, if that must not have their defaults.
+    pub(super) on_demand: Option<Creation>,
+    /// See [`WrittenTopics::readers`](highwater_connector::own_topics::WrittenTopics::readers).
+    pub(super) readers: Arc<Mutex<Vec<PatternReader>>>,
     /// True if the key of a record decides its partition.
     pub(super) hashes_keys: bool,
     /// The number of partitions for keys, if the table gives one.
@@ -59,6 +67,10 @@ impl Destinations {
         }
     }
 
+    pub(super) fn targets(&self) -> Targets<'_> {
+        Targets { topics: &self.allowed, creation: self.creation.as_ref() }
+    }
+
     /// The listed topics, or the existing ones that match the pattern.
     pub(super) fn current(&self, context: &Context) -> Result<Vec<String>> {
         if let Topics::Named(names) = &self.allowed {
@@ -79,6 +91,18 @@ impl Destinations {
             let error = format!("its topic is {shown:?}, but the table writes only {}", self.allowed.describe());
             return Err(Error::data(error)
                 .help("allow it in 'topic' or 'topic-pattern', if it is a valid name and no progress topic"));
+        }
+        let reads_it = |reader: &&PatternReader| {
+            let topics = Topics::matching(&reader.pattern);
+            topics.is_ok_and(|topics| topics.includes(topic) && !topics.spelled_out().iter().any(|name| name == topic))
+        };
+        if let Some(PatternReader { table, pattern }) = lock(&self.readers).iter().find(reads_it) {
+            let error = format!(
+                "a row's topic is \"{topic}\", from which table \"{table}\" would read it again, possibly without end"
+            );
+            return Err(Error::invalid(error).help(format!(
+                "narrow the 'topic-pattern' of \"{table}\"; if the loop is intended, name the topic there: '{pattern}|{topic}'"
+            )));
         }
         let state = lock(&self.state);
         if state.watches.len() >= TOPICS_MAX && !state.watches.contains_key(topic) {
@@ -110,7 +134,7 @@ impl Destinations {
         self.watches().iter().filter_map(|watch| watch.limits().topic).min()
     }
 
-    /// Number of the partitions of `topic`. A missing topic is created first, if the options ask for that.
+    /// Number of the partitions of `topic`. A missing topic is created first, if the options or the brokers allow that.
     pub(super) fn partitions<C: ClientContext>(
         &self,
         topic: &str,
@@ -118,7 +142,11 @@ impl Destinations {
         context: &Context,
     ) -> Result<usize> {
         let connection = &self.producers.connection;
-        let presence = match &self.creation {
+        let creation = match (&self.creation, &self.on_demand) {
+            (None, Some(creation)) if self.would_be_created(topic, context)? => Some(creation),
+            (creation, _) => creation.as_ref(),
+        };
+        let presence = match creation {
             Some(creation) => {
                 creation.create(topic, cluster, connection, context)?;
                 Presence::Known
@@ -126,6 +154,16 @@ impl Destinations {
             None => Presence::OnDemand,
         };
         Ok(cluster.partitions(topic, presence, &connection.address(context), context)?.len())
+    }
+
+    /// True if `topic` is missing, and the brokers tell that they create it when a producer asks for it.
+    fn would_be_created(&self, topic: &str, context: &Context) -> Result<bool> {
+        let client = MetadataClient::of(&self.producers.connection, context)?;
+        let metadata = client.request(context, |consumer, wait| consumer.fetch_metadata(Some(topic), wait))?;
+        let mut errors = metadata.topics().iter().filter_map(|topic| topic.error());
+        let is_missing = errors.any(|error| Code::from(error) == Code::UnknownTopicOrPartition);
+        let broker = metadata.brokers().first().filter(|_| is_missing);
+        Ok(broker.is_some_and(|broker| creates_topics_on_demand(client.consumer().client(), broker.id())))
     }
 
     /// Requests the id of `topic` and the number of its partitions.

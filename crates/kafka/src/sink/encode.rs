@@ -2,7 +2,7 @@
 
 use super::destinations::{Destinations, place_of};
 use super::watch::TopicWatch;
-use crate::limits::{RecordSummary, encoded_bytes};
+use crate::limits::{Limits, RecordSummary, encoded_bytes};
 use crate::partitioner::{PartitionAssigner, Partitioner};
 use crate::record::{Layout, Records, RowWriter};
 use crate::staged::{self, RECORD_BYTES};
@@ -13,6 +13,7 @@ use highwater_connector::metadata::convert;
 use highwater_connector::{Context, Stager};
 use highwater_core::batch::{Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result};
+use highwater_format::codecs::Codec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ pub(super) struct Encoder {
     pub(super) layout: Layout,
     pub(super) partitioner: Partitioner,
     pub(super) shard: usize,
-    /// See [`RecordSummary::is_compressed`].
-    pub(super) is_compressed: bool,
+    /// True if the records are staged for a checkpoint, and not sent at once.
+    pub(super) is_staging: bool,
     pub(super) context: Context,
     pub(super) by_topic: BTreeMap<String, TopicEncoder>,
 }
@@ -43,7 +44,8 @@ impl Encoder {
             PartitionAssigner::new(self.partitioner, opened.partitions, self.shard).with_keys_in(opened.key_partitions);
         watch.limits().check_table(self.layout.writes_keys())?;
         let writer = self.layout.clone().for_topic(topic).writer()?;
-        Ok(TopicEncoder { watch, writer, spread, is_compressed: self.is_compressed })
+        let codec = Codec::named(self.destinations.producers.compression);
+        Ok(TopicEncoder { watch, writer, spread, codec, is_staging: self.is_staging })
     }
 
     /// Stages `rows` for the topics in their `column`. The records of each topic keep their order.
@@ -85,7 +87,8 @@ pub(super) struct TopicEncoder {
     watch: Arc<TopicWatch>,
     writer: RowWriter,
     spread: PartitionAssigner,
-    is_compressed: bool,
+    codec: Option<Codec>,
+    is_staging: bool,
 }
 
 impl TopicEncoder {
@@ -93,12 +96,29 @@ impl TopicEncoder {
         if self.worst_case_passes(records) {
             return Ok(());
         }
-        self.watch.check((0..records.count()).map(|row| RecordSummary {
-            bytes: encoded_bytes(records, row),
-            is_compressed: self.is_compressed,
-            keyed: records.key(row).is_some(),
-            timestamp: records.timestamp(row),
+        let limits = self.watch.limits();
+        self.watch.check((0..records.count()).map(|row| {
+            let bytes = encoded_bytes(records, row);
+            RecordSummary {
+                bytes,
+                is_compressed: self.may_fit_compressed(records, row, bytes, &limits),
+                keyed: records.key(row).is_some(),
+                timestamp: records.timestamp(row),
+            }
         }))
+    }
+
+    /// See [`RecordSummary::is_compressed`]. A staged record that the broker refuses blocks its sink, so one that is too large as it is,
+    /// with its `bytes`, is compressed here on trial.
+    fn may_fit_compressed(&self, records: &Records, row: usize, bytes: usize, limits: &Limits) -> bool {
+        let Some(codec) = self.codec else { return false };
+        if !self.is_staging || limits.takes_size(bytes) {
+            return true;
+        }
+        let payload = [records.key(row).unwrap_or_default(), records.value(row).unwrap_or_default()].concat();
+        let Some(compressed) = codec.compressed_bytes(&payload) else { return false };
+        // librdkafka has other implementations of the codecs, whose output may be a little longer.
+        limits.takes_size(bytes - payload.len() + compressed + compressed / 32)
     }
 
     /// True if `records` need not be checked one by one, because the topic would take their longest key with their longest value.
@@ -109,7 +129,7 @@ impl TopicEncoder {
         let longest = |parts: &BinaryArray| parts.offsets().lengths().max().unwrap_or(0);
         let worst = RecordSummary {
             bytes: RECORD_BYTES + records.keys.as_ref().map_or(0, longest) + longest(&records.values),
-            is_compressed: self.is_compressed,
+            is_compressed: self.codec.is_some() && !self.is_staging,
             keyed: records.keys.as_ref().is_some_and(|keys| keys.null_count() == 0),
             timestamp: None,
         };

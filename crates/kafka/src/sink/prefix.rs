@@ -30,7 +30,7 @@ pub(super) fn pin(sink: &KafkaSink, run: &SinkRun, pins: &mut Pins, context: &Co
                 cluster.request(&brokers, context, |wait| cluster.client.fetch_metadata(None, wait))?;
                 cluster.monitor.check_transactions()
             })?;
-            let prepared = with_cluster(&producer, |cluster| markers.prepare(cluster, 0));
+            let prepared = with_cluster(&producer, |cluster| markers.prepare(cluster, 0, sink.destinations.targets()));
             prepared.map_err(|error| error.within(format!("progress topic \"{topic}\"")))?;
             Names::new(&sink.id_prefix, 0)
         }

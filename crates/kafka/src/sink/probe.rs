@@ -42,7 +42,12 @@ fn try_transactions(sink: &KafkaSink, cluster: &Cluster, probe: &mut Probe) {
         cluster.try_operation(&topic, Operation::Read, probe);
         cluster.try_operation(&topic, Operation::Write, probe);
     } else {
-        cluster.try_creation(&topic, &markers.creation(0), &[Operation::Read, Operation::Write], probe);
+        cluster.try_creation(
+            &topic,
+            &markers.creation(0, sink.destinations.targets()),
+            &[Operation::Read, Operation::Write],
+            probe,
+        );
     }
     let ids = format!("use the transactional ids \"{}highwater.{}.*\"", sink.id_prefix, probe.pipeline);
     probe.unknown(ids, "trying one would fence the pipeline");

@@ -149,7 +149,9 @@ impl TopicPublisher {
         let progress = sink.progress_topic(owner, &lock(&sink.pins));
         let in_progress = |error: Error| error.within(format!("progress topic \"{progress}\""));
         let markers = Progress { topic: &progress, connection: sink.connection(), context };
-        let partitions = with_cluster(&producer, |cluster| markers.prepare(cluster, *number)).map_err(in_progress)?;
+        let partitions =
+            with_cluster(&producer, |cluster| markers.prepare(cluster, *number, sink.destinations.targets()))
+                .map_err(in_progress)?;
         let most = watch.and_then(|watch| watch.read_limits()?.topic);
         if most.is_some_and(|most| most < producer.context().batch_bytes) {
             (config, producer) = transactional_producer(sink, &transactional_id, most, context)?;

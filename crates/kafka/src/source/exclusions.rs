@@ -2,14 +2,18 @@
 //!
 //! These are progress topics, and the topics of the sinks that the source's own rows reach. A topic that the table spells out is always
 //! read, since a loop that filters its rows may be intended. A bounded table cannot loop, so it skips only progress topics.
+//!
+//! The pattern of a sink may be a mere permission that covers the input, too. Nothing can be skipped then, so the sink refuses a row that
+//! would be read again.
 
 use super::overlap::{Overlap, overlap};
 use super::{KafkaSource, PartitionRange};
 use crate::progress;
 use crate::topics::Topics;
-use highwater_connector::own_topics::{OwnTopics, WrittenTopics};
+use highwater_connector::own_topics::{OwnTopics, PatternReader, WrittenTopics};
 use highwater_connector::{Source, SplitStart};
 use highwater_core::error::Result;
+use highwater_core::error::poison::lock;
 use std::collections::BTreeSet;
 use tracing::warn;
 
@@ -43,7 +47,9 @@ impl Exclusions {
             return (exclusions, warnings);
         }
 
-        for WrittenTopics { table, names, pattern: routes, .. } in own.downstream.iter().filter(is_same_cluster) {
+        for WrittenTopics { table, names, pattern: routes, readers, .. } in
+            own.downstream.iter().filter(is_same_cluster)
+        {
             for topic in names.iter().filter(matches) {
                 exclusions.names.insert(topic.clone());
                 warnings.push(format!(
@@ -61,11 +67,9 @@ impl Exclusions {
                          topics are not read. If some of them are input, narrow the 'topic-pattern' of \"{table}\""
                     ));
                 }
-                // The sink's pattern may be a mere permission that covers the input, too.
-                Overlap::Other => warnings.push(format!(
-                    "the pattern '{pattern}' may match topics of '{routes}', to which table \"{table}\" writes its rows. A row in such a \
-                     topic is read again, possibly without end. Narrow one of the patterns, so that no topic matches both"
-                )),
+                Overlap::Other => {
+                    lock(readers).push(PatternReader { table: source.table.clone(), pattern: pattern.to_owned() });
+                }
             }
         }
         (exclusions, warnings)
