@@ -16,6 +16,7 @@ pub(crate) mod samples;
 pub(crate) mod sinks;
 pub mod view;
 pub mod vocabulary;
+pub mod writers;
 
 use highwater_core::time::{Micros, format_micros};
 use highwater_runtime::metrics::facts::{Facts, Release, StepFacts};

@@ -3,7 +3,9 @@
 mod collisions;
 pub mod repair;
 mod replacement;
+mod stores;
 
+use self::collisions::warn_of_readers;
 use crate::cluster::features::Feature;
 use crate::cluster::record::{Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use crate::cluster::state::{State, find_pipeline};
@@ -16,6 +18,7 @@ use crate::definition::upgrade::DryRun;
 use crate::model::audit::Caller;
 use crate::model::footprint::Footprint;
 use crate::model::view::Summary;
+use crate::model::writers::Verdict;
 use crate::node::{Places, Server, local_path};
 use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::savepoint::open_savepoint;
@@ -26,6 +29,7 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::shared_views::split_name;
 use serde::{Deserialize, Serialize};
+use std::cell::Cell;
 use std::path::Path;
 use utoipa::ToSchema;
 
@@ -57,6 +61,8 @@ pub enum Change {
 /// A submission that was checked, in the form that the log has.
 struct Accepted {
     name: Name,
+    /// True if the request has given the name, and not the definition or its file.
+    is_named: bool,
     definition: Definition,
     /// The text with all files that it needs.
     draft: Draft,
@@ -76,28 +82,60 @@ impl Server {
             return Ok(self.summary(&state, &name, find_pipeline(&state, &name)?));
         }
         let submission = Submission { assumed_views: None, ..submission };
-        let is_named = name.is_some();
         let accepted = self.accept(name, &submission)?;
         let Accepted { name, definition, draft, footprint, .. } = &accepted;
         // if the pipeline's store is unavailable or damaged, its attempts report that
         let checkpoint = newest_checkpoint(name, definition).unwrap_or_default();
+        let mut compared = self.state();
+        let mut warnings = self.expect_no_collision(&compared, &accepted, &submission, checkpoint)?;
         let DryRun { refusal, effects, outdated_outputs, restart_reason, .. } =
             self.effect(&accepted, checkpoint).unwrap_or_default();
         if let Some(refusal) = refusal {
             return Err(refusal.into_error());
         }
-        let warnings = self.collisions(&accepted, &submission, &effects, is_named);
+
         self.keep_files(&draft.files)?;
         let version = self.version(name, &draft.text, definition)?;
         self.keep_footprint(name, version, footprint)?;
-        let set_spec = |state: &State| {
-            expect_version(state, name, submission.replaces)?;
-            state.check_view_change(name, definition)?;
-            let spec = self.replacement(state, &accepted, &submission, version, checkpoint, restart_reason.clone());
-            Ok(spec.map(|spec| Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
+        let state = loop {
+            // Another request, perhaps to another node, may have added a writer since the comparison.
+            let is_outdated = Cell::new(false);
+            let set_spec = |state: &State| {
+                expect_version(state, name, submission.replaces)?;
+                state.check_view_change(name, definition)?;
+                is_outdated.set(state.present_versions() != compared.present_versions());
+                if is_outdated.get() {
+                    return Ok(None);
+                }
+                let spec = self.replacement(state, &accepted, &submission, version, checkpoint, restart_reason.clone());
+                Ok(spec.map(|spec| Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
+            };
+            let state = self.append_change(caller, set_spec)?;
+            if !is_outdated.get() {
+                break state;
+            }
+            compared = state;
+            warnings = self.expect_no_collision(&compared, &accepted, &submission, checkpoint)?;
         };
-        let state = self.append_change(caller, set_spec)?;
+
+        if submission.owner.is_none() {
+            warnings.extend(warn_of_readers(&state, name, &effects));
+        }
         Ok(Summary { effects, outdated_outputs, warnings, ..self.summary(&state, name, find_pipeline(&state, name)?) })
+    }
+
+    /// Refuses a submission that collides with a pipeline in `state`, and returns the warnings about one that does not.
+    fn expect_no_collision(
+        &self,
+        state: &State,
+        accepted: &Accepted,
+        submission: &Submission,
+        checkpoint: Option<Epoch>,
+    ) -> Result<Vec<String>> {
+        let has_state = checkpoint.is_some() || submission.first_start.from_savepoint.is_some();
+        let Verdict { refusals, warnings } = self.collisions(state, accepted, submission, has_state)?;
+        let first = refusals.into_iter().next();
+        first.map_or(Ok(warnings), |refusal| Err(refusal.within(format!("pipeline '{}'", accepted.name))))
     }
 
     /// Tries what `submission` would need of other systems, with the rights that it would have on this node.
@@ -110,11 +148,14 @@ impl Server {
 
     /// The effect that [`Server::submit`] would have on the pipeline's state.
     pub fn dry_run(&self, name: Option<Name>, submission: &Submission) -> Result<DryRun> {
-        let is_named = name.is_some();
         let accepted = self.accept(name, submission)?;
         let checkpoint = newest_checkpoint(&accepted.name, &accepted.definition)?;
+        let state = self.state();
+        let mut warnings = self.expect_no_collision(&state, &accepted, submission, checkpoint)?;
         let dry_run = self.predict_handover(self.effect(&accepted, checkpoint)?, &accepted, submission, checkpoint)?;
-        let warnings = self.collisions(&accepted, submission, &dry_run.effects, is_named);
+        if submission.owner.is_none() {
+            warnings.extend(warn_of_readers(&state, &accepted.name, &dry_run.effects));
+        }
         let views = accepted.definition.views.unwrap_or_default();
         Ok(DryRun { views, warnings, footprint: Some(accepted.footprint), ..dry_run })
     }
@@ -123,7 +164,9 @@ impl Server {
     fn accept(&self, name: Option<Name>, submission: &Submission) -> Result<Accepted> {
         // A rollback has to work during a rolling upgrade, too. It then resumes from the latest checkpoint, and warns of what stays outdated.
         let undo = submission.first_start.undo && self.state().node_without(Feature::Undo).is_none();
-        let first_start = StartOptions { undo, ..submission.first_start.clone() }.kept()?;
+        let options = StartOptions { undo, ..submission.first_start.clone() };
+        let mut first_start = options.kept()?;
+        let is_named = name.is_some();
         let (name, mut definition, draft, footprint) = self.defined(name, submission)?;
         if !footprint.uses_directory {
             definition = same_from_elsewhere(&self.state(), &name, &definition).unwrap_or(definition);
@@ -134,8 +177,13 @@ impl Server {
         } else {
             self.state().check_view_change(&name, &definition)?;
         }
+        self.expect_same_store(&name, &definition, submission)?;
         expect_savepoint(&name, &definition, &submission.first_start, &self.places)?;
-        Ok(Accepted { name, definition, draft, footprint, first_start })
+        // Once there is a checkpoint the option has no effect, so it must not restart the pipeline either.
+        if options.write_again && matches!(newest_checkpoint(&name, &definition), Ok(Some(_))) {
+            first_start = StartOptions { write_again: false, ..options }.kept()?;
+        }
+        Ok(Accepted { name, is_named, definition, draft, footprint, first_start })
     }
 
     fn effect(&self, accepted: &Accepted, checkpoint: Option<Epoch>) -> Result<DryRun> {
@@ -270,18 +318,7 @@ impl Server {
             Some(name) => name,
             None => Name::new(&found.name.clone().unwrap_or_else(|| unnamed::name_from_file(&draft.file)))?,
         };
-        let store = match found.store {
-            None => self.places.store.clone(),
-            Some(url) if url.contains("://") => url,
-            Some(path) => draft.directory.join(path).display().to_string(),
-        };
-        if let Some(path) = local_path(&store).filter(|path| Some(*path) != local_path(&self.places.store)) {
-            // the pipeline writes into the folder of its name
-            self.places
-                .policy
-                .check_file(&path.join(name.as_str()))
-                .map_err(|error| error.about("setting 'checkpoint_store'"))?;
-        }
+        let store = self.store_of(&name, &draft, found.store.as_deref(), &submission.first_start)?;
         if found.uses_python {
             self.load_python(&draft)?;
         }

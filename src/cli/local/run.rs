@@ -38,7 +38,7 @@ use highwater_core::time::{Clock, Epoch, PollInterval, Rewind, SystemClock};
 use highwater_core::tls::Tls;
 use highwater_core::{fail, loopback};
 use highwater_functions::python::preload;
-use highwater_plan::{Connectors, Plan, Settings};
+use highwater_plan::{Action, Connectors, Plan, Settings};
 use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
 use highwater_runtime::metrics::Role;
 use highwater_runtime::process::memory::release_memory_of_start;
@@ -134,6 +134,9 @@ pub struct Arguments {
     /// Take the pipeline over from the server that runs it
     #[arg(long, help_heading = "Checkpoints")]
     take_over: bool,
+    /// A server passes this for each sink whose target the pipeline's project lists as shared
+    #[arg(long, value_name = "TABLE", hide = true)]
+    shared_sink: Vec<String>,
     /// Exit after a failure, instead of restarting from the last checkpoint
     #[arg(long, help_heading = "Checkpoints")]
     no_restart: bool,
@@ -259,7 +262,8 @@ fn run_version(
     let own_limit = plan.settings.memory_limit;
     memory::set_first_share(own_limit, processes);
     let memory_limit = own_limit.or_else(memory::default_limit);
-    let plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
+    let mut plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
+    arguments.share_sinks(&mut plan);
     let copies = plan.copies.clone();
     let sharing = Sharing::of_process().filter(|_| is_attempt && !plan.own_views.is_empty());
     let sharing = sharing.zip(store.clone()).map(|(sharing, store)| (sharing, store, plan.clone()));
@@ -379,6 +383,18 @@ impl Arguments {
             Some((_, name)) => Err(Error::invalid(format!("{name} needs checkpoints, and the pipeline has none"))
                 .help("SET 'checkpoint_store' to a directory")),
             None => Ok(()),
+        }
+    }
+
+    /// Treats the sinks of `--shared-sink` as if they had the option `sink.shared`.
+    fn share_sinks(&self, plan: &mut Plan) {
+        for id in 0..plan.steps.len() {
+            // A mutable borrow discards the derived properties of steps, so only these are borrowed.
+            let is_listed =
+                matches!(&plan.steps[id].action, Action::Sink(sink) if self.shared_sink.contains(&sink.table));
+            if is_listed && let Action::Sink(sink) = &mut plan.steps[id].action {
+                sink.is_shared = true;
+            }
         }
     }
 

@@ -72,6 +72,9 @@ pub(super) struct FirstStartArguments {
     /// Take the pipeline over from another server
     #[arg(long, help_heading = "Checkpoints")]
     take_over: bool,
+    /// Start without a checkpoint although the targets have rows that the pipeline wrote with another store; they get all rows again
+    #[arg(long, help_heading = "Checkpoints")]
+    write_again: bool,
     #[command(flatten)]
     repairs: RepairFlags,
 }
@@ -91,6 +94,8 @@ impl FirstStartArguments {
             skip_record: self.repairs.records(),
             reset_watermark: self.repairs.resets(),
             take_over: self.take_over,
+            write_again: self.write_again,
+            shared_sinks: Vec::new(),
         }
     }
 }

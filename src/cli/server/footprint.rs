@@ -70,7 +70,8 @@ impl<'a> Recorder<'a> {
                     let Some((table, _)) = find(&sink.table) else { continue };
                     let columns =
                         columns_of(table.schema.fields(), &trace, |index| !table.metadata.contains_key(&index));
-                    footprint.writes.extend(datasets_of(table, &columns, &trace.rows()));
+                    let targets = datasets_of(table, &columns, &trace.rows()).into_iter();
+                    footprint.writes.extend(targets.map(|target| Dataset { is_shared: sink.is_shared, ..target }));
                 }
                 Action::View(name) => footprint.views.push(Dataset {
                     table: name.clone(),
@@ -129,6 +130,7 @@ fn datasets_of(table: &Table, columns: &[DatasetColumn], lineage: &str) -> Vec<D
         address: address.clone(),
         columns: columns.to_vec(),
         lineage: lineage.to_owned(),
+        is_shared: false,
     };
     names.into_iter().map(dataset).collect()
 }

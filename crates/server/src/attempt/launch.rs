@@ -159,6 +159,8 @@ fn add_first_start(command: &mut Command, options: &FirstStart) {
     command.args(options.skip_refused.then_some("--skip-refused"));
     command.args(options.repair_flags());
     command.args(options.take_over.then_some("--take-over"));
+    command.args(options.write_again.then_some("--write-again"));
+    command.args(options.shared_sinks.iter().map(|table| format!("--shared-sink={table}")));
 }
 
 pub(crate) fn definition_of(pipeline: &Pipeline, version: u64) -> Result<&Definition> {

@@ -138,6 +138,9 @@ pub(super) fn features_of_spec(spec: &Spec) -> Vec<Feature> {
         skip_record,
         reset_watermark,
         take_over: _,
+        // These two only lift a refusal that older nodes do not have.
+        write_again: _,
+        shared_sinks: _,
     } = first_start.clone().unwrap_or_default();
     let features = [
         autoscale.is_some().then_some(Feature::Autoscaling),

@@ -707,6 +707,12 @@ pub struct FirstStart {
     /// The pipeline may be taken over from another server.
     #[serde(default)]
     pub take_over: bool,
+    /// The targets may have markers of the pipeline from another store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub write_again: bool,
+    /// The sinks whose targets the pipeline's project lists as shared.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_sinks: Vec<String>,
 }
 
 impl FirstStart {

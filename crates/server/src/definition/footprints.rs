@@ -11,7 +11,8 @@ impl Server {
     /// Stores the `footprint` of a `version` of pipeline `name`.
     pub(crate) fn keep_footprint(&self, name: &Name, version: u64, footprint: &Footprint) -> Result<()> {
         let text = serde_json::to_vec(footprint).map_err(|error| Error::internal(error.to_string()))?;
-        self.cluster_store()?.put(&path(name, version), text.into())
+        // An earlier release may have stored other bytes for the same version.
+        self.cluster_store()?.create(&path(name, version), text.into()).map(drop)
     }
 
     /// The stored footprints of these `versions` of pipelines, in their order.

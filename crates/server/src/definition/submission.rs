@@ -134,6 +134,12 @@ pub struct StartOptions {
     /// The pipeline may be taken over from another server
     #[serde(default)]
     pub take_over: bool,
+    /// A pipeline without a checkpoint may start although its targets have rows that it wrote with another store. They get all rows again
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub write_again: bool,
+    /// Sinks that this start treats as if they had the option `sink.shared`, because their project lists their targets
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_sinks: Vec<String>,
 }
 
 /// A definition to check or preview
@@ -207,6 +213,8 @@ impl StartOptions {
             skip_record,
             reset_watermark,
             take_over,
+            write_again,
+            shared_sinks,
         } = self.clone();
         Repairs::parse(&skip_record, &reset_watermark)?;
         if from_savepoint.is_some() && reprocess.is_some() {
@@ -237,6 +245,8 @@ impl StartOptions {
             skip_record,
             reset_watermark,
             take_over,
+            write_again,
+            shared_sinks,
         }))
     }
 }

@@ -74,7 +74,7 @@ pub struct DryRun {
     /// The questions that only the start itself will ask
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked: Vec<String>,
-    /// A namesake that it would replace, and other writers of its targets
+    /// Warnings about other pipelines, such as the other writers of its targets
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// What the definition reads and writes

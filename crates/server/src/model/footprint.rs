@@ -38,6 +38,9 @@ pub struct Dataset {
     /// If it is written: a digest of all that decides which rows it has
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub lineage: String,
+    /// If it is written: true if the sink's option `sink.shared` allows other writers
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shared: bool,
 }
 
 /// A column of a dataset

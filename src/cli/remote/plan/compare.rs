@@ -109,9 +109,9 @@ impl Comparison<'_> {
         let Some(deployed) = plan.deployed.clone() else {
             plan.action = Action::Create;
             let dry_run = self.dry_run(&plan.name, &wanted)?;
-            // The flags concern state, which a new pipeline has only if it was removed before.
+            // The other flags concern state, which a new pipeline has only if it was removed before.
             if dry_run.checkpoint.is_none() {
-                wanted.first_start = Default::default();
+                wanted.first_start = StartOptions { write_again: self.options.write_again, ..StartOptions::default() };
             }
             self.record(plan, dry_run);
             plan.submission = Some(wanted);

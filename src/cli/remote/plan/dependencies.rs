@@ -6,11 +6,8 @@ use super::model::{Action, OutputChange, PipelinePlan, ProjectPlan, Reader};
 use highwater_core::error::Error;
 use highwater_plan::shared_views::split_name;
 use highwater_server::model::footprint::{Dataset, DatasetColumn, Footprint};
+use highwater_server::model::writers::{Footprints, Verdict, Writers};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-
-/// The footprints of pipelines, by their names.
-type Footprints = BTreeMap<String, Footprint>;
 
 /// Completes `plan`, and puts its pipelines in order. Several pipelines may write the `shared_targets`.
 pub(super) fn resolve(plan: &mut ProjectPlan, shared_targets: &[String]) {
@@ -23,8 +20,9 @@ pub(super) fn resolve(plan: &mut ProjectPlan, shared_targets: &[String]) {
     let before = footprints(PipelinePlan::present_footprint);
     let after = footprints(|pipeline| pipeline.footprint.as_ref());
 
+    let writers = Writers { before: &before, after: &after, shared_targets: Some(shared_targets) };
     for pipeline in &mut plan.pipelines {
-        check_writers(pipeline, &before, &after, shared_targets);
+        check_writers(pipeline, &writers);
         if matches!(pipeline.action, Action::Change | Action::Remove) {
             find_readers(pipeline, &after, plan.options.allow_broken_readers);
         }
@@ -74,32 +72,18 @@ fn publish_read_views(plan: &mut ProjectPlan) {
 }
 
 /// Refuses `pipeline` if it begins to write a target that has another writer, and warns if it does so already.
-fn check_writers(pipeline: &mut PipelinePlan, before: &Footprints, after: &Footprints, shared_targets: &[String]) {
-    let name = pipeline.name.clone();
-    let is_shared = |target: &&Dataset| shared_targets.iter().any(|shared| Path::new(&target.name).ends_with(shared));
-    for target in after.get(&name).iter().flat_map(|own| &own.writes).filter(|target| !is_shared(target)) {
-        let writers = |all: &Footprints| {
-            let others =
-                all.iter().filter(|(other, footprint)| **other != name && footprint.write_to(target).is_some());
-            Vec::from_iter(others.map(|(other, _)| format!("'{other}'"))).join(" and ")
-        };
-        let (earlier, later, label) = (writers(before), writers(after), target.label());
-        let share = format!("if that is intended, add \"{}\" to shared_targets in highwater.toml", target.name);
-        let has_state = pipeline.dry_run.as_ref().is_some_and(|dry_run| dry_run.checkpoint.is_some());
+fn check_writers(pipeline: &mut PipelinePlan, writers: &Writers) {
+    let has_state = pipeline.dry_run.as_ref().is_some_and(|dry_run| dry_run.checkpoint.is_some());
+    let Verdict { refusals, warnings } = writers.check(&pipeline.name, pipeline.action == Action::Create && !has_state);
+    refusals.iter().for_each(|refusal| pipeline.refuse(refusal));
+    pipeline.warnings.extend(warnings);
 
-        if before.get(&name).is_some_and(|own| own.write_to(target).is_some()) {
-            pipeline.warnings.extend((!later.is_empty()).then(|| format!("{label} is also written by {later}")));
-        } else if pipeline.action == Action::Create && !has_state && !earlier.is_empty() {
-            // This is what a changed name looks like. Removing the old pipeline does not remove its rows.
-            let error = Error::invalid(format!(
-                "it would begin without state, and write {label}, which has the rows of {earlier}"
-            ));
-            pipeline.refuse(
-                &error.help(format!("state belongs to a name, so keep the name and rename only the file; or, {share}")),
-            );
-        } else if !later.is_empty() {
-            pipeline.refuse(&Error::invalid(format!("{label} would also be written by {later}")).help(share));
-        }
+    // A first start looks for other writers in the targets themselves, and the server does not know the project's list.
+    let is_first_start = matches!(pipeline.action, Action::Create | Action::Change) && !has_state;
+    if let Some(submission) = pipeline.submission.as_mut().filter(|_| is_first_start) {
+        let targets = pipeline.footprint.iter().flat_map(|footprint| &footprint.writes);
+        let shared = targets.filter(|target| writers.is_listed(target));
+        submission.first_start.shared_sinks = shared.map(|target| target.table.clone()).collect();
     }
 }
 

@@ -42,15 +42,27 @@ pub struct PlanOptions {
     /// Continue even if some input is no longer available, such as records that a topic has deleted
     #[arg(long, help_heading = "Checkpoints")]
     pub accept_gap: bool,
+    /// Start without a checkpoint although the targets have rows that a pipeline wrote with another store; they get all rows again
+    #[arg(long, help_heading = "Checkpoints")]
+    #[serde(default)]
+    pub write_again: bool,
 }
 
 impl PlanOptions {
     /// The options with which a new version of `pipeline` starts.
     pub fn start_of(&self, pipeline: &str) -> StartOptions {
-        let PlanOptions { recompute, from_now, allow_dropped_state, accept_gap, .. } = *self;
+        let PlanOptions { recompute, from_now, allow_dropped_state, accept_gap, write_again, .. } = *self;
         let refill = self.refill.iter().filter_map(|table| table.strip_prefix(pipeline)?.strip_prefix('.'));
         let refill = refill.map(str::to_owned).collect();
-        StartOptions { recompute, refill, from_now, allow_dropped_state, accept_gap, ..StartOptions::default() }
+        StartOptions {
+            recompute,
+            refill,
+            from_now,
+            allow_dropped_state,
+            accept_gap,
+            write_again,
+            ..StartOptions::default()
+        }
     }
 }
 

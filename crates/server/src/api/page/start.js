@@ -14,6 +14,7 @@ export const OPTIONS = {
   "--undo": { label: "Undo", about: "this definition has run before: undo what the later ones have done" },
   "--skip-refused": { label: "Skip refused", about: "skip records that a sink's target permanently rejects" },
   "--take-over": { label: "Take over", about: "take it over from another server" },
+  "--write-again": { label: "Write again", about: "write all rows again that it has written with another store" },
   "--from-savepoint": { label: "From savepoint", about: "begin at this savepoint", example: "its name, or its URL" },
   "--refill": {
     label: "Refill",
