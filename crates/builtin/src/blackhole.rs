@@ -33,6 +33,10 @@ impl Blackhole {
 }
 
 impl Sink for Blackhole {
+    fn is_lasting(&self) -> bool {
+        false
+    }
+
     fn single(&self) -> bool {
         false
     }

@@ -134,6 +134,10 @@ impl PrintSink {
 }
 
 impl Sink for PrintSink {
+    fn is_lasting(&self) -> bool {
+        false
+    }
+
     fn single(&self) -> bool {
         true
     }

@@ -234,6 +234,12 @@ impl Store {
         &self.location
     }
 
+    /// The [location](Store::location), with the absolute path of a directory.
+    pub fn full_location(&self) -> String {
+        let directory = self.is_local().then(|| std::fs::canonicalize(self.location()).ok()).flatten();
+        directory.map_or_else(|| self.location().to_owned(), |path| path.display().to_string())
+    }
+
     /// The latency that this store and its clones observe.
     pub fn latency(&self) -> Arc<Latency> {
         Arc::clone(&self.latency)

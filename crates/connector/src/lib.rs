@@ -23,6 +23,7 @@ pub mod delay;
 pub mod flink;
 #[doc(hidden)]
 pub mod google;
+pub mod markers;
 pub mod memory;
 pub mod mirror_copy;
 pub mod own_topics;
@@ -87,6 +88,10 @@ pub trait Source: Send + Sync {
     fn schema(&self) -> SchemaRef;
     /// True if the input ends by itself.
     fn bounded(&self) -> bool;
+    /// How an unbounded source goes on after a restart. Unless that is [`Recovery::None`], a pipeline that writes its rows needs checkpoints.
+    fn recovery(&self) -> Recovery {
+        self.wrapped().map_or(Recovery::Position, Source::recovery)
+    }
     /// The approximate number of rows that the table has now, by which the planner orders joins. It must be quick, and use no network.
     fn estimated_rows(&self) -> Option<u64> {
         self.wrapped()?.estimated_rows()
@@ -400,6 +405,18 @@ impl Owner {
     }
 }
 
+/// How a source continues after a restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Recovery {
+    /// It begins anew, whatever it has read before.
+    None,
+    /// It resumes from the position in a checkpoint.
+    Position,
+    /// Its senders repeat the rows that it has not [acknowledged](Split::acknowledgement), and no others.
+    Acknowledge,
+}
+
 /// The order of a source's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -672,6 +689,10 @@ pub trait Sink: Send + Sync {
     fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>>;
     /// The kinds of changes that the sink accepts from an updating query.
     fn changes(&self) -> Changes;
+    /// False if its rows are gone with the run, as those on a terminal are. Writing them again at the next run then does no harm.
+    fn is_lasting(&self) -> bool {
+        self.wrapped().is_none_or(Sink::is_lasting)
+    }
     /// True if a [keyed](Changes::Keyed) sink reads only the key of a deletion. A copy of a change stream then also gets the deletions of
     /// keys that the pipeline has never read, with NULL or a blank value in the other columns.
     fn deletes_by_key_alone(&self) -> bool {
@@ -779,6 +800,13 @@ pub trait Staging: Send + Sync {
     /// True if its publishers implement [`Publisher::has_lost_marker`] or [`Publisher::other_markers`], which are then called periodically.
     fn watches_marker(&self) -> bool {
         false
+    }
+    /// Tells the sink the `location` of the checkpoint store, before a publisher is opened. Markers that name it let the user of a second
+    /// store find the first. It does no I/O.
+    fn name_store(&self, _location: &str) {}
+    /// Reads markers from the target, among them those that `search` wants. It fences nobody and changes nothing, and may wait.
+    fn find_markers(&self, _search: &mut markers::MarkerSearch) -> Result<Vec<markers::FoundMarker>> {
+        Ok(Vec::new())
     }
     /// Tells the sink, before anything is opened, that the run goes on with what an earlier one has written. It must not create its target
     /// anew then. It does no I/O.
@@ -1105,7 +1133,7 @@ pub const STATE_TTL: OptionSpec = OptionSpec::reading(
 pub const DELIVERY: OptionSpec = OptionSpec::writing(
     "delivery",
     Takes::Choice(&["at-least-once", "exactly-once"]),
-    Preset::None("`exactly-once` where the pipeline has a `checkpoint_store` and the connector can"),
+    Preset::None("`exactly-once` where the pipeline has checkpoints and the connector can"),
     "the delivery guarantee: rows are written immediately, or exactly once after their checkpoint is committed",
 );
 

@@ -228,6 +228,10 @@ impl MemorySink {
 }
 
 impl Sink for MemorySink {
+    fn is_lasting(&self) -> bool {
+        false
+    }
+
     fn single(&self) -> bool {
         false
     }

@@ -16,6 +16,7 @@ use crate::ids::TopicId;
 use crate::offsets::committed_reader;
 use crate::settings::settings_of;
 use crate::topics::{Topics, topic_name};
+use highwater_connector::markers::offer_at_least_once;
 use highwater_connector::{Context, OptionSpec, Options, Preset, ShardName, Takes};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, PollInterval};
@@ -226,7 +227,7 @@ impl Progress<'_> {
                     continue;
                 }
                 Some(QueueItem::Error { code: code @ Code::TopicAuthorizationFailed, .. }) => {
-                    return Err(refused(code));
+                    return Err(offer_at_least_once(refused(code)));
                 }
                 Some(QueueItem::Error { code: Code::AutoOffsetReset | Code::OffsetOutOfRange, reason }) => {
                     return Err(Error::unavailable(format!("it changes while it is read: {reason}")));

@@ -15,6 +15,7 @@ mod probe;
 mod producer;
 pub(crate) mod publish;
 mod queue;
+mod search;
 mod shard;
 mod watch;
 mod window;
@@ -35,6 +36,7 @@ use highwater_connector::aws::CredentialChain;
 use highwater_connector::catalog::PRODUCER_GROUP;
 use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard};
+use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_connector::own_topics::WrittenTopics;
 use highwater_connector::pins::{Pinning, Pins, SinkRun};
 use highwater_connector::probe::Probe;
@@ -97,6 +99,8 @@ pub struct KafkaSink {
     group: OnceLock<(String, String)>,
     /// The pins of [`Names`].
     pins: Mutex<Pins>,
+    /// See [`Staging::name_store`].
+    store: OnceLock<String>,
     shared_producer: Arc<SharedProducer>,
     histories: Histories,
     /// The records of a partition that publishers send at once. It shrinks when brokers refuse a batch without saying how small it has
@@ -166,6 +170,7 @@ impl KafkaSink {
             wanted_group,
             group: OnceLock::new(),
             pins: Mutex::default(),
+            store: OnceLock::new(),
             shared_producer: Arc::default(),
             histories: Histories::default(),
             request_size: Arc::new(RequestSize::new(usize::MAX)),
@@ -319,6 +324,14 @@ impl Sink for KafkaSink {
 impl Staging for KafkaSink {
     fn how(&self) -> &'static str {
         "transactions"
+    }
+
+    fn name_store(&self, location: &str) {
+        self.store.get_or_init(|| location.to_owned());
+    }
+
+    fn find_markers(&self, search: &mut MarkerSearch) -> Result<Vec<FoundMarker>> {
+        search::find_markers(self, search)
     }
 
     fn watches_marker(&self) -> bool {

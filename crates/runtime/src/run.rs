@@ -9,6 +9,7 @@ use crate::process::control::RunControl;
 use crate::process::handover::give_up;
 use crate::process::io_thread::Offload;
 use crate::process::memory::Watchdog;
+use crate::source::acknowledgements::refuse_open_files;
 use crate::views::Views;
 use crate::worker::{CheckpointOptions, ProcessContext, Recovery, SLEEP_MAX, work};
 use highwater_checkpoint::store::Store;
@@ -102,7 +103,7 @@ impl Environment {
             (Some(replay), ..) => return Ok(Recovery::Replay(replay)),
             (None, Some(store), _) => store,
             (None, None, Some(location)) => Store::open(location, &plan.settings.name)?,
-            (None, None, None) => return Ok(Recovery::None),
+            (None, None, None) => return refuse_open_files(plan).map(|()| Recovery::None),
         };
         Ok(Recovery::Checkpoints(Box::new(CheckpointOptions { store, start_options, offload, maintenance })))
     }

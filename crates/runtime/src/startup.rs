@@ -1,7 +1,7 @@
 //! Executes the [`Start`] of a run on worker 0, and sends its [`Beginning`] to all workers before they build their dataflow.
 //!
 //! ```text
-//! dry run ─ append Start ─ prepare ─ alter copies ─ publish what cannot be inherited ─ resume the sources ─▶ Beginning, to every worker
+//! dry run ─ append Start ─ ask the targets ─ prepare ─ alter copies ─ publish what cannot be inherited ─ resume the sources ─▶ Beginning, to every worker
 //! ```
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it, and a dry
 //! run before it refuses a plan that does not fit while the older generation is still undisturbed.
@@ -11,6 +11,7 @@ mod copies;
 mod refused_copies;
 pub(crate) mod sinks;
 mod takeovers;
+mod targets;
 
 use crate::checkpointing::sweeper::make_room;
 use crate::context::checkpoints::Checkpoints;
@@ -38,6 +39,7 @@ use refused_copies::expect_copies_accepted;
 use sinks::{expect_targets, pin_sinks};
 use std::collections::BTreeSet;
 use takeovers::with_takeover_count;
+use targets::{compare_markers, must_be_only_copy, refuse_second_store};
 use tracing::info;
 
 /// The version that the log records with each start.
@@ -72,10 +74,15 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
         savepoint::save_before_change(store, &mut log, generation, restored.map(String::as_str)).map_err(within)?;
     }
     let pins = pin_sinks(local, store, &log, generation, &options.from)?;
+    let is_only_copy = must_be_only_copy(plan, &log, options);
+    if is_only_copy {
+        refuse_second_store(local, store, &log, &dry_run.beginning, options)?;
+    }
+    compare_markers(local, store, &mut log, generation, &dry_run.beginning, &options.from)?;
 
     let mut stored = Stored::read(store, &log, &options.from).map_err(within)?;
     import_savepoint(&mut stored, store, generation)?;
-    forget_published(local, &mut stored, &dry_run, log.incarnation().unwrap_or_default());
+    forget_published(local, &mut stored, &dry_run, log.incarnation().unwrap_or_default())?;
     let start = prepare(plan, stored, options, Purpose::Run(store, generation), context)?;
     start.accept(plan)?;
     start.report(plan);
@@ -88,6 +95,7 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
         (None, None) => {}
     }
     beginning.targets.pins.extend(pins);
+    beginning.is_only_copy = is_only_copy;
     fail::point("begin.recovered")?;
     Ok(beginning)
 }
@@ -160,8 +168,13 @@ fn record_skips(log: &mut Log, beginning: &Beginning) -> Result<()> {
 /// Copies the objects of a savepoint into `store`, so that later checkpoints can name them.
 fn import_savepoint(stored: &mut Stored, store: &Store, generation: u64) -> Result<()> {
     let Some(folder) = &stored.savepoint_store else { return Ok(()) };
-    // How far the sinks have published is recorded under the names of the pipeline that the savepoint is of.
-    let import = |saved| savepoint::import(folder, Manifest { sinks: Vec::new(), ..saved }, store, generation);
+    let import = |mut saved: Manifest| {
+        // How far the sinks have published is recorded under the names of the pipeline that the savepoint is of. Only the comparisons of
+        // markers that are still due in this store stay.
+        saved.sinks.retain(|sink| !sink.unchecked.is_empty());
+        saved.sinks.iter_mut().for_each(|sink| sink.shards.clear());
+        savepoint::import(folder, saved, store, generation)
+    };
     stored.checkpoint = stored.checkpoint.take().map(import).transpose()?;
     Ok(())
 }

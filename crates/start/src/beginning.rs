@@ -43,6 +43,8 @@ pub struct Beginning {
     pub skips: Vec<Skip>,
     /// See [`StartOptions::skip_refused`](crate::StartOptions::skip_refused).
     pub skip_refused: bool,
+    /// True if the start has found no other store's markers in its targets, so that one which appears belongs to a simultaneous start.
+    pub is_only_copy: bool,
     /// The tables whose watermarks the start has [lowered](crate::lowered_watermarks), each with its new one.
     pub lowered_tables: BTreeMap<String, Watermark>,
     /// The steps whose watermarks went back with those, each with the one that it had at the checkpoint.

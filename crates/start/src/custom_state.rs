@@ -21,9 +21,8 @@ pub fn check_plan(plan: &Plan) -> Result<()> {
 
 fn check_operator(custom: &dyn CustomOperator, input: &SchemaRef) -> Result<()> {
     if !custom.restores() {
-        return Err(Error::invalid(format!("operator \"{}\" does not support checkpoints", custom.name())).help(
-            "implement `delta` and `restore` and return true from `restores`, or run without 'checkpoint_store'",
-        ));
+        return Err(Error::invalid(format!("operator \"{}\" does not support checkpoints", custom.name()))
+            .help("implement `delta` and `restore` and return true from `restores`"));
     }
     // the calls of a first checkpoint without rows
     let mut operator = custom.operator(input)?;
@@ -54,7 +53,7 @@ fn lacks(custom: &dyn CustomOperator, implemented: &str, missing: &str) -> Error
     Error::invalid(format!(
         "operator \"{name}\" implements `{implemented}` but not `{missing}`, so a restart would lose its state"
     ))
-    .help(format!("implement `Operator::{missing}`, or run without 'checkpoint_store'"))
+    .help(format!("implement `Operator::{missing}`"))
 }
 
 /// True if `step` is a program's own operator with PARTITION BY.

@@ -17,6 +17,7 @@ pub mod comparison;
 pub mod custom_state;
 pub mod fit;
 pub mod inheritance;
+mod lost_future;
 pub mod lowered_watermarks;
 pub mod obstacles;
 mod options;

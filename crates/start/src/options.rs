@@ -44,6 +44,8 @@ pub struct StartOptions {
     pub undo: bool,
     /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,
+    /// Allows a first start although its targets have rows that the pipeline has written from another store.
+    pub write_again: bool,
     /// The records to skip and the watermarks to reset.
     pub repairs: Repairs,
     /// The rows after which earlier generations died. If set, sources read row by row.

@@ -5,16 +5,17 @@
 
 use crate::backfill::History;
 use crate::beginning::skips;
+use crate::lost_future::{due_checks, renumber_unchecked_records, retain_checks};
 use crate::options::StartFrom;
 use crate::suspect::Skip;
 use highwater_checkpoint::control::LeftBacklog;
 use highwater_checkpoint::log::{Committed, Log, Record};
 use highwater_checkpoint::manifest::Manifest;
-use highwater_checkpoint::markers;
+use highwater_checkpoint::markers::{self, MarkerCheck};
 use highwater_checkpoint::object::SectionKind;
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Micros};
 use std::collections::BTreeSet;
 
@@ -51,7 +52,7 @@ impl Stored {
     pub fn read(store: &Store, log: &Log, from: &StartFrom) -> Result<Stored> {
         let mut stored = Stored::choose(store, log, from)?;
         if matches!(from, StartFrom::Input(_)) {
-            stored.abandoned = Stored::choose(store, log, &StartFrom::Latest)?.checkpoint;
+            stored.abandoned = checkpoint_of(store, log, &StartFrom::Latest)?;
         }
 
         let restored = stored.checkpoint.as_ref().and_then(|manifest| log.checkpoint(manifest.epoch));
@@ -64,18 +65,36 @@ impl Stored {
             stored.plan_without_checkpoint = Some(fingerprint.clone());
         }
         if *from != StartFrom::Latest {
-            stored.pass_markers(markers::find_ahead(store)?);
+            stored.pass_markers(store, log)?;
         }
         Ok(stored)
     }
 
-    /// Lets a deliberate start from an earlier point begin after all markers, even one that was found `ahead` of the store's log. Only a
-    /// checkpoint whose unchecked range begins at or before that marker stays unchecked.
-    fn pass_markers(&mut self, ahead: Option<Epoch>) {
+    /// Lets a deliberate start from an earlier point begin after all markers, even one that was found ahead of the `log`.
+    fn pass_markers(&mut self, store: &Store, log: &Log) -> Result<()> {
+        let ahead = markers::find_ahead(store)?;
         self.next_epoch = self.next_epoch.max(ahead.map_or(0, |marker| marker + 1));
-        for sink in self.checkpoint.iter_mut().flat_map(|manifest| &mut manifest.sinks) {
-            sink.unchecked.retain(|_, first| ahead >= Some(*first));
+        let Some(manifest) = &mut self.checkpoint else { return Ok(()) };
+        let mut due = due_checks(manifest);
+        if due.is_empty() {
+            return Ok(());
         }
+
+        // The record of a comparison that has passed is swept once the newest checkpoint no longer lists it.
+        let newest = match checkpoint_of(store, log, &StartFrom::Latest) {
+            // A user may start from elsewhere because it is damaged.
+            Err(error) if error.kind() != ErrorKind::Unavailable => None,
+            newest => newest?,
+        };
+        let due_in_newest = newest.as_ref().map(due_checks).unwrap_or_default();
+        let passed = markers::find_passed(store)?;
+        let is_behind = |check: &MarkerCheck| ahead >= Some(check.first);
+        due.retain(|check| !passed.contains(check) && (is_behind(check) || due_in_newest.contains(check)));
+        retain_checks(manifest, &due);
+        if due.iter().any(is_behind) {
+            self.next_epoch = renumber_unchecked_records(manifest, self.next_epoch);
+        }
+        Ok(())
     }
 
     /// For a caller that has its `checkpoint` already, as a follower has from its primary.
@@ -144,5 +163,9 @@ impl Stored {
 
 /// The checkpoint in `store` that a run would restore; `None` if it would begin without state.
 pub fn checkpoint_to_restore(store: &Store, from: &StartFrom) -> Result<Option<Manifest>> {
-    Ok(Stored::choose(store, &Log::read(store)?, from)?.checkpoint)
+    checkpoint_of(store, &Log::read(store)?, from)
+}
+
+fn checkpoint_of(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Manifest>> {
+    Ok(Stored::choose(store, log, from)?.checkpoint)
 }

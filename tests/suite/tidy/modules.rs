@@ -43,6 +43,7 @@ const ORDERS: &[(&str, &[&str])] = &[
             "obstacles",
             "inheritance",
             "unpublished",
+            "lost_future",
             "stored",
             "prepare",
             "fit",

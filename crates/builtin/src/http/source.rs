@@ -13,7 +13,8 @@ use highwater_connector::bad::{OnError, Origin, RecordDecoder, Refused};
 use highwater_connector::formats::FORMAT;
 use highwater_connector::probe::Probe;
 use highwater_connector::{
-    Acknowledgement, Context, OptionSpec, Options, Polled, Preset, Secret, Source, Split, SplitStart, Table, Takes,
+    Acknowledgement, Context, OptionSpec, Options, Polled, Preset, Recovery, Secret, Source, Split, SplitStart, Table,
+    Takes,
 };
 use highwater_core::access;
 use highwater_core::batch::{Batch, from_arrow};
@@ -162,6 +163,10 @@ impl Source for Webhook {
 
     fn can_reject(&self) -> bool {
         true
+    }
+
+    fn recovery(&self) -> Recovery {
+        Recovery::Acknowledge
     }
 
     fn guarantee(&self, checkpoints: bool) -> Option<String> {

@@ -10,6 +10,7 @@
 
 use super::connection::{Connection, MarkerRow};
 use highwater_connector::ShardName;
+use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Epoch};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -22,6 +23,13 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 /// Added to the checkpoint in a marker while only a part of it is written. Release 0.3.0 refuses such a marker as being ahead of the store.
 /// The number of written records is in a second marker, whose shard is `-1 - shard`.
 pub(super) const PARTIAL: u64 = 1 << 62;
+
+/// The shard of a row that is no marker, and whose column `sink` has the location of the pipeline's store. Users may have created the
+/// progress table themselves, so it cannot get a column for that.
+const STORE_SHARD: i32 = i32::MIN;
+
+/// The length of that column in MySQL.
+const SINK_CHARACTERS_MAX: usize = 255;
 
 /// A marker row as its owner has last committed it.
 #[derive(Clone)]
@@ -44,17 +52,20 @@ pub(super) struct Markers {
     /// The pipeline's name and incarnation as literals.
     pipeline: String,
     incarnation: String,
+    /// The key of the row that names the store.
+    store_key: Option<(String, i32)>,
 }
 
 impl Markers {
-    /// An empty list for the pipeline of `shard`.
-    pub fn new(connection: &dyn Connection, shard: &ShardName) -> Self {
+    /// An empty list for the pipeline of `shard`, whose checkpoints are in `store`.
+    pub fn new(connection: &dyn Connection, shard: &ShardName, store: Option<&String>) -> Self {
         Markers {
             rows: Vec::new(),
             of_others: Vec::new(),
             name: shard.pipeline.clone(),
             pipeline: connection.literal(&shard.pipeline),
             incarnation: connection.literal(&shard.incarnation),
+            store_key: store.map(|location| (location.chars().take(SINK_CHARACTERS_MAX).collect(), STORE_SHARD)),
         }
     }
 
@@ -83,8 +94,8 @@ impl Markers {
         clock: &dyn Clock,
     ) -> Result<Vec<MarkerRow>> {
         let backend = connection.backend()?;
-        let values = Vec::from_iter(markers.iter().map(|index| {
-            let (sink, shard) = &self.rows[*index].key;
+        let keys = markers.iter().map(|index| &self.rows[*index].key).chain(&self.store_key);
+        let values = Vec::from_iter(keys.map(|(sink, shard)| {
             format!("({}, {}, {}, {shard}, 1, {backend})", self.pipeline, self.incarnation, connection.literal(sink))
         }));
         let rows = format!("(pipeline, incarnation, sink, shard, owner, backend) VALUES {}", values.join(", "));
@@ -137,12 +148,8 @@ impl Markers {
         let mut others = Vec::new();
         for (progress, markers) in self.by_table(&self.all()) {
             let sinks = HashSet::<&String>::from_iter(markers.iter().map(|marker| &self.rows[*marker].key.0));
-            let query = format!(
-                "SELECT incarnation, sink, max(checkpoint % {PARTIAL}) FROM {progress} WHERE pipeline = {} AND incarnation <> {} \
-                 AND shard >= 0 AND checkpoint IS NOT NULL GROUP BY incarnation, sink",
-                self.pipeline, self.incarnation
-            );
-            for (incarnation, table, checkpoint) in connection.read_incarnations(&query)? {
+            let condition = format!("pipeline = {} AND incarnation <> {}", self.pipeline, self.incarnation);
+            for (incarnation, table, checkpoint) in read_newest(connection, &progress, &condition)? {
                 if sinks.contains(&table) {
                     others.push((ShardName { pipeline: self.name.clone(), incarnation, table, shard: 0 }, checkpoint));
                 }
@@ -196,6 +203,44 @@ impl Markers {
             Vec::from_iter(sinks.iter().map(|(common, sinks)| format!("{common} AND sink IN ({})", sinks.join(", "))));
         format!("{} AND ({})", self.of_pipeline(), parts.join(" OR "))
     }
+}
+
+/// The markers in table `progress` of the pipelines that `search` wants, each as that of its sink's shard 0.
+pub(super) fn find_markers(
+    connection: &mut dyn Connection,
+    progress: &str,
+    search: &MarkerSearch,
+) -> Result<Vec<FoundMarker>> {
+    let mut found = Vec::new();
+    for pipeline in &search.pipelines {
+        let condition = format!("pipeline = {}", connection.literal(pipeline));
+        let mut newest = read_newest(connection, progress, &condition)?;
+        newest.retain(|(incarnation, ..)| search.wants_incarnation(incarnation));
+        let mut stores = Vec::new();
+        if search.wants_others && !newest.is_empty() {
+            let query =
+                format!("SELECT incarnation, sink, owner FROM {progress} WHERE {condition} AND shard = {STORE_SHARD}");
+            stores = connection.read_incarnations(&query)?;
+        }
+        for (incarnation, table, epoch) in newest {
+            let store = stores.iter().find(|(of, ..)| *of == incarnation).map(|(_, location, _)| location.clone());
+            let shard = ShardName { pipeline: pipeline.clone(), incarnation, table, shard: 0 };
+            found.push(FoundMarker { shard, epoch, store, target: None });
+        }
+    }
+    Ok(found)
+}
+
+/// Each incarnation and sink among the markers with this `condition`, with its newest checkpoint.
+fn read_newest(
+    connection: &mut dyn Connection,
+    progress: &str,
+    condition: &str,
+) -> Result<Vec<(String, String, Epoch)>> {
+    connection.read_incarnations(&format!(
+        "SELECT incarnation, sink, max(checkpoint % {PARTIAL}) FROM {progress} WHERE {condition} \
+         AND shard >= 0 AND checkpoint IS NOT NULL GROUP BY incarnation, sink"
+    ))
 }
 
 /// The owner and the checkpoint of each of `rows`.

@@ -16,6 +16,7 @@ use super::replacement::delete_old_rows;
 use super::write::TableWriter;
 use super::writer::Writer;
 use highwater_connector::groups::{Backlog, GroupPublisher, GroupShard};
+use highwater_connector::markers::offer_at_least_once;
 use highwater_connector::replacement::begins_replacement;
 use highwater_connector::{Context, RefusedRecords, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -89,10 +90,11 @@ impl DatabasePublisher {
         connect: &Connect,
         watch: &Arc<Watch>,
         tables: Vec<(TableWriter, &[GroupShard])>,
+        store: Option<&String>,
         context: &Context,
     ) -> Result<Self> {
         let connection = connect()?;
-        let mut markers = Markers::new(connection.as_ref(), &tables[0].1[0].name);
+        let mut markers = Markers::new(connection.as_ref(), &tables[0].1[0].name, store);
         let mut writers = Vec::new();
         let mut progress = Vec::new();
         for (writer, shards) in tables {
@@ -118,7 +120,7 @@ impl DatabasePublisher {
             is_poisoned: false,
             clock: Arc::clone(&context.clock),
         };
-        publisher.watched(Self::claim).map_err(|error| error.within(publisher.place()))?;
+        publisher.watched(Self::claim).map_err(|error| offer_at_least_once(error).within(publisher.place()))?;
         // A crash may have come between a replacement and its key.
         publisher.complete_keys(0..publisher.writer.tables.len())?;
         info!(place = publisher.place(), shards = publisher.shards.len(), "{connector}: publishes");

@@ -9,6 +9,7 @@ use super::at_start;
 use super::connection::{Connect, Definition, Target};
 use super::folded_keys::FoldedKeys;
 use super::login::is_of_connection;
+use super::markers;
 use super::publish::DatabasePublisher;
 use super::records::{Origin, Records};
 use super::tables::Tables;
@@ -20,13 +21,14 @@ use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater_connector::background::BackgroundShard;
 use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard, SingleShard};
+use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_connector::probe::Probe;
 use highwater_connector::request_size::RequestSize;
 use highwater_connector::schema_change::Evolution;
 use highwater_connector::{Changes, Context, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -49,6 +51,8 @@ pub struct TableSink {
     group: String,
     /// The tables of its group, and its index among them.
     tables: OnceLock<(Arc<Tables>, usize)>,
+    /// See [`Staging::name_store`].
+    store: OnceLock<String>,
     folded_keys: Option<FoldedKeys>,
 }
 
@@ -90,6 +94,7 @@ impl TableSink {
             definition: Arc::new(definition),
             group: Vec::from_iter(login.map(|(name, option)| format!("{name}={}", option.text))).join("\0"),
             tables: OnceLock::new(),
+            store: OnceLock::new(),
             folded_keys: FoldedKeys::of(&table.schema, &table.primary_key),
         }
     }
@@ -168,6 +173,27 @@ impl Sink for TableSink {
 impl Staging for TableSink {
     fn how(&self) -> &'static str {
         "transactions"
+    }
+
+    fn name_store(&self, location: &str) {
+        self.store.get_or_init(|| location.to_owned());
+    }
+
+    fn find_markers(&self, search: &mut MarkerSearch) -> Result<Vec<FoundMarker>> {
+        // The progress table is beside the table, so the tables of one schema share it.
+        let schema = self.definition.name.rsplit_once('.').map(|(schema, _)| schema);
+        let place = format!("{:?}", (&self.group, schema, &self.definition.progress));
+        let read = |search: &MarkerSearch| {
+            let mut connection = at_start(search.context.clock.as_ref(), || (self.connect)())?;
+            let progress = connection.presumed_progress_table(&self.definition)?;
+            match markers::find_markers(connection.as_mut(), &progress, search) {
+                // The table does not exist yet, or the publisher reports the right that is missing.
+                Err(error) if error.kind() == ErrorKind::Invalid => Ok(Vec::new()),
+                found => found,
+            }
+        };
+        let table = search.own.table.clone();
+        Ok(search.read_once(place, read)?.iter().filter(|marker| marker.shard.table == table).cloned().collect())
     }
 
     fn watches_marker(&self) -> bool {
@@ -258,7 +284,14 @@ impl GroupMember for TableSink {
             writer.has_other_writers = shards.len() < context.workers;
             tables.push((writer, shards));
         }
-        Ok(Box::new(DatabasePublisher::open(self.connector, &self.connect, &self.tables().0.watch, tables, context)?))
+        Ok(Box::new(DatabasePublisher::open(
+            self.connector,
+            &self.connect,
+            &self.tables().0.watch,
+            tables,
+            self.store.get(),
+            context,
+        )?))
     }
 }
 

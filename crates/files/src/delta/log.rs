@@ -75,9 +75,12 @@ pub(super) struct Tombstone {
     pub deletion_vector: Option<Value>,
 }
 
+/// A `txn` action.
 #[derive(Deserialize)]
-struct TombstoneRow {
-    remove: Option<Tombstone>,
+#[serde(rename_all = "camelCase")]
+struct Transaction {
+    app_id: String,
+    version: i64,
 }
 
 /// The fields of an `add` action that are needed to read its file.
@@ -176,8 +179,6 @@ impl Log {
 
     /// The files that were removed up to `snapshot`.
     pub fn tombstones(&self, snapshot: &Snapshot) -> Result<Vec<Tombstone>> {
-        let field = |name: &str, kind: Value| json!({"name": name, "type": kind, "nullable": true, "metadata": {}});
-        let record = |fields: &[Value]| json!({"type": "struct", "fields": fields});
         let vector = [
             ("storageType", "string"),
             ("pathOrInlineDv", "string"),
@@ -189,17 +190,29 @@ impl Log {
             field("deletionTimestamp", json!("long")),
             field("deletionVector", record(&vector.map(|(name, kind)| field(name, json!(kind))))),
         ]);
+        self.actions(snapshot, "remove", remove)
+    }
+
+    /// The ids and versions of the `txn` actions up to `snapshot`. An id comes more than once if several commits have it.
+    pub fn transactions(&self, snapshot: &Snapshot) -> Result<Vec<(String, i64)>> {
+        let txn = record(&[field("appId", json!("string")), field("version", json!("long"))]);
+        let found = self.actions(snapshot, "txn", txn)?;
+        Ok(found.into_iter().map(|Transaction { app_id, version }| (app_id, version)).collect())
+    }
+
+    /// The actions called `name` up to `snapshot`, with the fields of the type `kind`.
+    fn actions<T: DeserializeOwned>(&self, snapshot: &Snapshot, name: &str, kind: Value) -> Result<Vec<T>> {
         let mut json = WriterBuilder::new().build::<_, LineDelimited>(Vec::new());
         self.kernel.call(|engine| {
-            let schema = serde_json::from_str(&record(&[field("remove", remove)]).to_string())?;
+            let schema = serde_json::from_str(&record(&[field(name, kind)]).to_string())?;
             for found in snapshot.log_segment().read_actions(engine, Arc::new(schema))? {
                 json.write(&found?.actions.try_into_record_batch()?)?;
             }
             Ok(())
         })?;
         json.finish().map_err(from_arrow)?;
-        let rows: Vec<TombstoneRow> = parse_lines(&json.into_inner()).map_err(|error| self.locate(error))?;
-        Ok(rows.into_iter().filter_map(|row| row.remove).collect())
+        let rows: Vec<BTreeMap<String, T>> = parse_lines(&json.into_inner()).map_err(|error| self.locate(error))?;
+        Ok(rows.into_iter().flat_map(BTreeMap::into_values).collect())
     }
 
     /// Lists the commits from `first` on, and compares them with the listing `before`.
@@ -232,6 +245,15 @@ impl Log {
         let actions = self.storage.get(&key, None)?.map(|(_, content)| parse_lines(&content)).transpose();
         actions.map_err(|error| error.within(self.storage.place(&key)))
     }
+}
+
+/// A field in the JSON form of a schema.
+fn field(name: &str, kind: Value) -> Value {
+    json!({"name": name, "type": kind, "nullable": true, "metadata": {}})
+}
+
+fn record(fields: &[Value]) -> Value {
+    json!({"type": "struct", "fields": fields})
 }
 
 pub(super) fn parse_lines<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>> {

@@ -78,6 +78,11 @@ impl TableFormat for DeltaFormat {
         delete_table(&location.connect()?, directory, "_delta_log/").map(|()| true)
     }
 
+    fn all_markers(&self, _clock: &Arc<dyn Clock>) -> Result<Vec<(String, i64)>> {
+        let log = Log::open(&self.declaration.location)?;
+        log.latest()?.map_or(Ok(Vec::new()), |snapshot| log.transactions(&snapshot))
+    }
+
     fn has_files(&self, _clock: &Arc<dyn Clock>) -> Result<bool> {
         let log = Log::open(&self.declaration.location)?;
         let Some(snapshot) = log.latest()? else { return Ok(false) };

@@ -21,6 +21,7 @@ use super::partition::Partition;
 use super::{PATH, check_access, check_changelog_columns, format_of, is_at_least_once, partition_of, place_of};
 use append::{log_appending, rename_to_free_name};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_connector::probe::{Probe, check_directory};
 use highwater_connector::{
     Changes, Context, OptionSpec, Options, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging,
@@ -38,8 +39,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -131,6 +132,8 @@ pub struct FileSink {
     is_at_least_once: bool,
     /// Set if the run goes on with a directory that is written at least once. Earlier releases left its parts without markers.
     pub(super) continues_unmarked: Arc<AtomicBool>,
+    /// See [`Staging::name_store`].
+    store: OnceLock<String>,
 }
 
 /// When a part is complete, and how many may be open.
@@ -231,6 +234,7 @@ impl FileSink {
             changes,
             is_at_least_once: is_at_least_once(options),
             continues_unmarked: Arc::default(),
+            store: OnceLock::new(),
         })
     }
 
@@ -257,6 +261,11 @@ impl FileSink {
         } else {
             "choose another 'path', or set 'sink.overwrite' or 'sink.append' to 'true'"
         }
+    }
+
+    /// False if no marker in the target can matter to `search`. Files that replace earlier ones repeat no row.
+    fn has_markers_for(&self, search: &MarkerSearch) -> bool {
+        !(self.single() || (self.overwrite && search.wants_others))
     }
 
     /// The number after the highest one of the parts in the directory.
@@ -364,6 +373,19 @@ impl Staging for FileSink {
 
     fn expect_target(&self) {
         self.continues_unmarked.store(self.is_at_least_once && !self.single(), Relaxed);
+    }
+
+    fn name_store(&self, location: &str) {
+        self.store.get_or_init(|| location.to_owned());
+    }
+
+    fn find_markers(&self, search: &mut MarkerSearch) -> Result<Vec<FoundMarker>> {
+        let directory = self.path.join(MARKERS);
+        if self.has_markers_for(search) && directory.is_dir() {
+            publish::find_markers(&directory)
+        } else {
+            Ok(Vec::new())
+        }
     }
 
     fn watches_marker(&self) -> bool {

@@ -175,6 +175,11 @@ impl TableFormat for IcebergFormat {
         address.table(clock).drop_table().map(|()| true)
     }
 
+    fn all_markers(&self, clock: &Arc<dyn Clock>) -> Result<Vec<(String, i64)>> {
+        let Some(metadata) = self.address.table(clock).load_with_retries()? else { return Ok(Vec::new()) };
+        Ok(metadata.properties.keys().filter_map(|name| Some((name.clone(), metadata.property(name)?))).collect())
+    }
+
     fn has_files(&self, clock: &Arc<dyn Clock>) -> Result<bool> {
         let table = self.address.table(clock);
         let metadata = table.load_with_retries()?;

@@ -75,7 +75,7 @@ fn marker_name(ShardName { pipeline, incarnation, table, shard }: &ShardName) ->
 }
 
 /// The shard of a [`marker_name`].
-fn shard_of(marker: &str) -> Option<ShardName> {
+pub(super) fn shard_of(marker: &str) -> Option<ShardName> {
     let (pipeline, rest) = marker.strip_prefix(MARKER_PREFIX)?.split_once('/')?;
     let (incarnation, rest) = rest.split_once('/')?;
     let (table, shard) = rest.rsplit_once('/')?;

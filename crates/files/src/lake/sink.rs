@@ -5,7 +5,7 @@
 
 use super::binding::Binding;
 use super::columns::{Columns, convert_column, keys_of};
-use super::committer::TableCommitter;
+use super::committer::{TableCommitter, shard_of};
 use super::current_layout::CurrentLayout;
 use super::writer::Uploads;
 use super::{DataFile, TableFormat, TableLayout};
@@ -15,6 +15,7 @@ use crate::file::upload::{Destination, Part, Parts, UploadPublisher, UploadShard
 use arrow::array::{ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, SchemaRef};
 use highwater_connector::commits::{Committer, ShardWriter, SharedCommits, maintenance_interval};
+use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_connector::probe::Probe;
 use highwater_connector::replacement::begins_replacement;
 use highwater_connector::schema_change::{Evolution, SchemaChange};
@@ -233,6 +234,13 @@ impl<T: TableFormat> Staging for LakeSink<T> {
 
     fn repeats(&self) -> bool {
         self.is_at_least_once
+    }
+
+    fn find_markers(&self, search: &mut MarkerSearch) -> Result<Vec<FoundMarker>> {
+        let found = |(name, epoch): (String, i64)| {
+            Some(FoundMarker { shard: shard_of(&name)?, epoch: epoch.try_into().ok()?, store: None, target: None })
+        };
+        Ok(self.table.all_markers(&search.context.clock)?.into_iter().filter_map(found).collect())
     }
 
     fn expect_target(&self) {

@@ -34,7 +34,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The header in which a marker names its pipeline, if the name of the progress topic does not.
-const PIPELINE_HEADER: &str = "pipeline";
+pub(super) const PIPELINE_HEADER: &str = "pipeline";
+
+/// The header in which a marker names the checkpoint store of its pipeline.
+pub(super) const STORE_HEADER: &str = "store";
 
 /// See the module.
 pub(super) struct OtherCopies {
@@ -43,6 +46,7 @@ pub(super) struct OtherCopies {
     place: (String, i32),
     /// True if the table names its progress topic, which pipelines of other names may then use, too.
     has_header: bool,
+    store: Option<String>,
     /// The offsets that may have markers of others.
     unread: Range<i64>,
     read: Option<Read>,
@@ -65,6 +69,7 @@ impl OtherCopies {
             owner: owner.clone(),
             place,
             has_header: sink.progress_topic.is_some(),
+            store: sink.store.get().cloned(),
             unread: end..end,
             read: None,
             pause: Duration::ZERO,
@@ -74,9 +79,12 @@ impl OtherCopies {
     }
 
     /// The headers of this publisher's markers.
-    pub(super) fn marker_headers(&self) -> Option<OwnedHeaders> {
-        let header = Header { key: PIPELINE_HEADER, value: Some(&self.owner.pipeline) };
-        self.has_header.then(|| OwnedHeaders::new().insert(header))
+    pub(super) fn marker_headers(&self) -> OwnedHeaders {
+        let pipeline = self.has_header.then_some((PIPELINE_HEADER, &self.owner.pipeline));
+        let store = self.store.as_ref().map(|location| (STORE_HEADER, location));
+        let add =
+            |headers: OwnedHeaders, (key, value): (&str, &String)| headers.insert(Header { key, value: Some(value) });
+        pipeline.into_iter().chain(store).fold(OwnedHeaders::new(), add)
     }
 
     /// Learns that this publisher's markers have these `offsets`. The end of their transaction takes one more.
@@ -146,10 +154,7 @@ impl OtherCopies {
     /// The marker in `record`, if another incarnation has written it for the table and the topic of one of `shards`.
     fn marker_of_copy(&self, record: &BorrowedMessage, shards: &[ShardProgress]) -> Option<(ShardName, Epoch)> {
         let (incarnation, table, shard) = parse_key(str::from_utf8(record.key()?).ok()?)?;
-        let names_pipeline = |header: Header<&[u8]>| {
-            header.key == PIPELINE_HEADER && header.value == Some(self.owner.pipeline.as_bytes())
-        };
-        let is_of_pipeline = !self.has_header || record.headers()?.iter().any(names_pipeline);
+        let is_of_pipeline = !self.has_header || header_text(record, PIPELINE_HEADER)? == self.owner.pipeline;
         if !is_of_pipeline || incarnation == self.owner.incarnation {
             return None;
         }
@@ -162,6 +167,11 @@ impl OtherCopies {
     }
 }
 
-fn failed(error: KafkaError) -> Error {
+/// The value of the header `key` of a marker's `record`.
+pub(super) fn header_text<'r>(record: &'r BorrowedMessage, key: &str) -> Option<&'r str> {
+    str::from_utf8(record.headers()?.iter().find(|header| header.key == key)?.value?).ok()
+}
+
+pub(super) fn failed(error: KafkaError) -> Error {
     Error::unavailable(error.to_string())
 }

@@ -32,6 +32,7 @@ use crate::progress::{self, Marker, Progress};
 use crate::shared::MetadataClient;
 use crate::staged::Staged;
 use highwater_connector::groups::{Backlog, GroupPublisher};
+use highwater_connector::markers::offer_at_least_once;
 use highwater_connector::request_size::RequestSize;
 use highwater_connector::{Context, OptionSpec, Preset, Publisher, RefusedRecords, ShardName, Takes};
 use highwater_core::batch::Batch;
@@ -404,7 +405,7 @@ impl TopicPublisher {
             let value = serde_json::to_vec(marker).map_err(|error| Error::internal(error.to_string()))?;
             let key = self.shards[*index].key.clone();
             let mut record = BaseRecord::with_opaque_to(&progress, MARKER).partition(self.partition);
-            record.headers = self.other_copies.marker_headers();
+            record.headers = Some(self.other_copies.marker_headers());
             self.send_marker(record.key(key.as_bytes()).payload(&value[..]))?;
         }
         // With records in flight, commit_transaction would wait for at least 100 ms. A flush wakes all threads of librdkafka, so it
@@ -751,9 +752,9 @@ pub(super) fn init(
                 std::thread::sleep(RETRY_PAUSE);
                 continue;
             }
-            Code::TransactionalIdAuthorizationFailed => refused(code).help(
+            Code::TransactionalIdAuthorizationFailed => offer_at_least_once(refused(code).help(
                 "let this user Describe and Write the pipeline's transactional ids (a prefixed ACL at the broker), or set 'sink.id-prefix' to a prefix that it may use",
-            ),
+            )),
             Code::InvalidTransactionTimeout => {
                 Error::invalid(format!("the broker refuses: {code}")).help(format!(
                     "raise transaction.max.timeout.ms of the brokers, or lower 'properties.transaction.timeout.ms' from {TRANSACTION_TIMEOUT_MS}"

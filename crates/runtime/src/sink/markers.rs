@@ -9,13 +9,15 @@ use highwater_connector::{Context, ShardName, Sink};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_start::{Start, Stored};
-use tracing::warn;
 
 /// Removes the records from `stored` that the targets have, for the sinks whose records the `dry_run` of an undo has found in doubt.
 /// A checkpoint knows only what was published before it was taken. Earlier generations must be fenced by now.
-pub(crate) fn forget_published(local: &Local, stored: &mut Stored, dry_run: &Start, incarnation: &str) {
+///
+/// # Errors
+/// If the target of rows that are computed again does not answer: it would get those twice that it has already.
+pub(crate) fn forget_published(local: &Local, stored: &mut Stored, dry_run: &Start, incarnation: &str) -> Result<()> {
     let (plan, decision) = (local.plan.as_ref(), &dry_run.decision);
-    let Some(checkpoint) = &dry_run.checkpoint else { return };
+    let Some(checkpoint) = &dry_run.checkpoint else { return Ok(()) };
     for (id, sink) in
         plan.sinks().filter(|(id, _)| decision.superseded.contains(id) || decision.keep_records.contains(id))
     {
@@ -32,12 +34,14 @@ pub(crate) fn forget_published(local: &Local, stored: &mut Stored, dry_run: &Sta
                 let markers = markers.into_iter().enumerate().filter_map(|(shard, marker)| Some((shard, marker?)));
                 markers.for_each(|(shard, marker)| stored.forget_published(step, shard, marker));
             }
-            // An outage of one target must not keep a bad version's results in all other views and sinks.
-            Err(error) => {
-                warn!(table = sink.table, %error, "cannot ask the target what it has, so it may get its last rows a second time")
+            Err(error) if decision.superseded.contains(&id) => {
+                return Err(error.within(format!("table \"{}\"", sink.table)));
             }
+            // The records stay, and their publisher skips those that the target has.
+            Err(_) => {}
         }
     }
+    Ok(())
 }
 
 /// The last checkpoint that each of the shards with these `names` has published, as far as its target knows.

@@ -17,7 +17,7 @@
 pub(super) mod driver;
 pub(crate) mod ledger;
 mod lineage;
-pub(super) mod machine;
+pub(crate) mod machine;
 pub(super) mod operator;
 mod other_copies;
 pub(super) mod read_ahead;

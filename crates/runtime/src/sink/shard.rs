@@ -207,7 +207,7 @@ impl Target for ShardTarget {
 
         let remainder = if publisher.has_open_file() { Remainder::OpenFile } else { Remainder::None };
         let visible = self.kept.front().map_or(self.delivered, |kept| kept.epoch.checked_sub(1));
-        ledger.detect_other_copies(|| publisher.other_markers());
+        ledger.detect_other_copies(|| publisher.other_markers())?;
         self.publisher = Some(publisher);
         Ok((Progress { remainder, visible, has_checked: staged.is_some(), ..ledger.progress(self.delivered) }, None))
     }

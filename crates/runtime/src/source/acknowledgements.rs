@@ -1,12 +1,12 @@
 //! Keeps the [acknowledgements](highwater_connector::Split::acknowledgement) of a worker's splits until their rows are
 //! durable. They outlive the source operator, which has ended before the last checkpoint is committed.
 
-use highwater_connector::Acknowledgement;
+use highwater_connector::{Acknowledgement, Recovery};
 use highwater_core::access;
+use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{Plan, SourceStep};
+use highwater_plan::{Plan, SinkStep};
 use std::cell::RefCell;
-use std::sync::Once;
 
 /// Acknowledgements with their epochs; those of one split are in order.
 #[derive(Default)]
@@ -25,23 +25,18 @@ impl Acknowledgements {
     }
 }
 
-/// Warns once if `source` is acknowledged while its rows are in unfinished files, in a run without checkpoints. The acknowledgement cannot
-/// wait for the files, because a broker sends no more messages until it has one.
-pub fn warn_of_open_files(source: &SourceStep, plan: &Plan) {
-    static WARNED: Once = Once::new();
-    // A CDC source loses nothing: without checkpoints, its next run takes a new snapshot.
-    if WARNED.is_completed() || !matches!(source.connector.as_str(), "http" | "python") || !access::may_acknowledge() {
-        return;
-    }
-    let mut sinks = plan.sinks().map(|(_, sink)| sink);
-    if let Some(sink) = sinks.find(|sink| matches!(sink.connector.as_str(), "delta" | "file" | "iceberg")) {
-        WARNED.call_once(|| {
-            tracing::warn!(
-                "the rows of table \"{}\" are acknowledged before the files of \"{}\" are complete, so a kill loses them; run the \
-                 pipeline with a checkpoint_store",
-                source.table,
-                sink.table
-            );
-        });
-    }
+/// Refuses to run `plan` without checkpoints if a source would acknowledge rows that are still in unfinished files. The acknowledgement
+/// cannot wait for the files, because a broker sends no more messages until it has one.
+pub fn refuse_open_files(plan: &Plan) -> Result<()> {
+    let source = plan.sources().map(|(_, step)| step).find(|step| step.source.recovery() == Recovery::Acknowledge);
+    let writes_files = |step: &&SinkStep| {
+        matches!(step.connector.as_str(), "delta" | "file" | "iceberg") && step.sink.staging().is_some()
+    };
+    let sink = plan.sinks().map(|(_, step)| step).find(writes_files);
+    let Some((source, sink)) = source.zip(sink).filter(|_| access::may_acknowledge()) else { return Ok(()) };
+    Err(Error::invalid(format!(
+        "the rows of table \"{}\" would be acknowledged before the files of \"{}\" are complete, so a crash would lose them",
+        source.table, sink.table
+    ))
+    .help("run it as a pipeline with a 'checkpoint_store'"))
 }

@@ -1,7 +1,6 @@
 //! The report with which a source ends an epoch: the position, the watermark and the idleness of each split.
 
 use super::Reader;
-use super::acknowledgements::warn_of_open_files;
 use super::bootstrap::Backlog;
 use crate::epochs::watermarks::least_active;
 use crate::metrics::SplitProgress;
@@ -119,11 +118,7 @@ impl Reader {
         for open in self.splits.iter_mut().flatten() {
             cursors.extend(open.split.cursor().map(|cursor| (open.number, cursor)));
             if !holds_log {
-                let acknowledgement = open.split.acknowledgement();
-                if acknowledgement.is_some() && !self.local.takes_checkpoints() {
-                    warn_of_open_files(&self.step, &self.local.plan);
-                }
-                self.sources.acknowledgements.add(self.epoch, acknowledgement);
+                self.sources.acknowledgements.add(self.epoch, open.split.acknowledgement());
             }
         }
 

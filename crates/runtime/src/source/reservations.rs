@@ -259,7 +259,5 @@ fn merge(used: &[Reserved], recorded: &[Reserved], recognized: Vec<Reserved>) ->
 /// The owner follows from the store's location, not from its contents: a pipeline whose checkpoints were deleted by hand finds its
 /// reservation again, instead of leaving one behind at each start.
 fn owner(plan: &Plan, store: &Store, step: &SourceStep) -> Owner {
-    let directory = store.is_local().then(|| std::fs::canonicalize(store.location()).ok()).flatten();
-    let location = directory.map_or_else(|| store.location().to_owned(), |path| path.display().to_string());
-    Owner::new(&location, &plan.settings.name, &step.table)
+    Owner::new(&store.full_location(), &plan.settings.name, &step.table)
 }

@@ -13,6 +13,7 @@ use crate::file::find::part_number;
 use crate::file::upload::{Destination, Layout, Part, Parts, UploadPublisher, UploadShard};
 use crate::storage::{Location, Storage, unique_token};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_connector::probe::Probe;
 use highwater_connector::{
     Changes, Context, DELIVERY, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table,
@@ -139,6 +140,22 @@ impl Sink for ObjectSink {
 impl Staging for ObjectSink {
     fn how(&self) -> &'static str {
         self.files.how()
+    }
+
+    fn name_store(&self, location: &str) {
+        self.files.name_store(location);
+    }
+
+    fn find_markers(&self, search: &mut MarkerSearch) -> Result<Vec<FoundMarker>> {
+        if !self.files.has_markers_for(search) {
+            return Ok(Vec::new());
+        }
+        let directory = format!("{}{MARKERS}/", self.location.key);
+        match markers::find_markers(&self.location.connect()?, &directory, search) {
+            // The publisher refuses the parts of others in any case, so an outage need not hold up the other sinks.
+            Err(_) if !self.files.appends => Ok(Vec::new()),
+            found => found,
+        }
     }
 
     fn watches_marker(&self) -> bool {

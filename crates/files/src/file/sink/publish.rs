@@ -28,6 +28,7 @@ use crate::file::handle::Identity;
 use crate::file::partition::Partition;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::DataType;
+use highwater_connector::markers::FoundMarker;
 use highwater_connector::{Publisher, ShardName, Stager};
 use highwater_core::access;
 use highwater_core::batch::{Batch, batch_of};
@@ -116,6 +117,8 @@ struct Marker {
     /// See [`FilePublisher::offset`].
     #[serde(default)]
     offset: u64,
+    /// The location of the pipeline's checkpoint store.
+    store: Option<String>,
 }
 
 /// Publishes the rows of one shard.
@@ -230,7 +233,7 @@ impl FilePublisher {
 
     fn take_over(&mut self) -> Result<()> {
         let mut taken = 0;
-        for (path, name) in self.metadata_entries()? {
+        for (path, name) in entries_of(&self.metadata_dir)? {
             let is_other_appender = self.sink.appends && !name.starts_with(&self.shard.incarnation);
             if path == self.staging_dir || is_other_appender || !is_staging_dir(&name, self.shard.shard) {
                 continue;
@@ -440,6 +443,7 @@ impl FilePublisher {
             files: self.names(epoch),
             remove: if replace { self.left_by_others()? } else { Vec::new() },
             offset: self.offset,
+            store: self.sink.store.get().cloned(),
         };
         if !self.sink.overwrite && !self.sink.appends {
             for (_, name) in &marker.files {
@@ -552,20 +556,8 @@ impl FilePublisher {
         Ok(left)
     }
 
-    /// Paths and names of what is in the hidden directory.
-    fn metadata_entries(&self) -> Result<Vec<(PathBuf, String)>> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&self.metadata_dir).map_err(|error| unwritable(&self.metadata_dir, error))? {
-            let path = entry.map_err(|error| unwritable(&self.metadata_dir, error))?.path();
-            let name = path.file_name().and_then(|name| name.to_str()).map(str::to_owned);
-            found.extend(name.map(|name| (path, name)));
-        }
-        found.sort();
-        Ok(found)
-    }
-
     fn markers(&self) -> Result<Vec<MarkerName>> {
-        Ok(self.metadata_entries()?.into_iter().filter_map(|(path, name)| MarkerName::parse(path, &name)).collect())
+        markers_in(&self.metadata_dir)
     }
 
     /// Removes everything from the staging directory.
@@ -717,6 +709,31 @@ impl MarkerName {
         let (epoch, shard) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         Some(MarkerName { incarnation: parts.next()?.to_owned(), shard, epoch, path })
     }
+}
+
+/// Paths and names of what is in the hidden `directory`.
+fn entries_of(directory: &Path) -> Result<Vec<(PathBuf, String)>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).map_err(|error| unwritable(directory, error))? {
+        let path = entry.map_err(|error| unwritable(directory, error))?.path();
+        let name = path.file_name().and_then(|name| name.to_str()).map(str::to_owned);
+        found.extend(name.map(|name| (path, name)));
+    }
+    found.sort();
+    Ok(found)
+}
+
+fn markers_in(directory: &Path) -> Result<Vec<MarkerName>> {
+    Ok(entries_of(directory)?.into_iter().filter_map(|(path, name)| MarkerName::parse(path, &name)).collect())
+}
+
+/// The markers of all pipelines in the hidden `directory`, except one that its owner is just replacing.
+pub(super) fn find_markers(directory: &Path) -> Result<Vec<FoundMarker>> {
+    let read = |MarkerName { path, incarnation, shard, epoch }| {
+        let Marker { pipeline, table, store, .. } = read_marker(&path).ok()?;
+        Some(FoundMarker { shard: ShardName { pipeline, incarnation, table, shard }, epoch, store, target: None })
+    };
+    Ok(markers_in(directory)?.into_iter().filter_map(read).collect())
 }
 
 /// True if `name` is a staging directory of `shard`, of any incarnation.

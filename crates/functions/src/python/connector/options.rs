@@ -1,10 +1,9 @@
 //! The options of a table in Python.
 
 use highwater_connector::formats::FORMAT;
-use highwater_connector::{OptionSpec, Options, Preset, Takes};
+use highwater_connector::{OptionSpec, Options, Preset, Recovery, Takes};
 use highwater_core::error::Result;
 use highwater_format::Format;
-use serde::Serialize;
 
 pub const SOURCE: OptionSpec = OptionSpec::reading(
     "source",
@@ -64,33 +63,22 @@ pub const MEMORY: OptionSpec = OptionSpec::both(
 pub const OPTIONS: &[&OptionSpec] =
     &[&SOURCE, &SINK, &ARGUMENT, &RECOVERY, &BOUNDED, &BATCH_ROWS, &SINGLE_WRITER, &TIMEOUT, &MEMORY];
 
-/// How a source continues after a restart. It is declared in SQL because planning runs no Python, and is checked when the code is loaded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Recovery {
-    None,
-    Position,
-    Acknowledge,
+/// How the table's source continues after a restart. It is declared in SQL because planning runs no Python, and is checked when the code
+/// is loaded.
+pub fn recovery_of(options: &Options) -> Result<Recovery> {
+    Ok(match options.choice(&RECOVERY)? {
+        "position" => Recovery::Position,
+        "acknowledge" => Recovery::Acknowledge,
+        _ => Recovery::None,
+    })
 }
 
-impl Recovery {
-    pub fn of(options: &Options) -> Result<Recovery> {
-        Ok(match options.choice(&RECOVERY)? {
-            "position" => Recovery::Position,
-            "acknowledge" => Recovery::Acknowledge,
-            _ => Recovery::None,
-        })
-    }
-
-    /// The guarantee in a pipeline with checkpoints.
-    pub fn guarantee(self) -> &'static str {
-        match self {
-            Recovery::None => "no guarantee: a restart calls the generator anew, so rows may be lost or repeated",
-            Recovery::Position => "exactly once: the generator resumes from the position in the checkpoint",
-            Recovery::Acknowledge => {
-                "at least once: a message is acknowledged when its rows are in a committed checkpoint"
-            }
-        }
+/// The guarantee of a source with this `recovery` in a pipeline with checkpoints.
+pub fn guarantee_of(recovery: Recovery) -> &'static str {
+    match recovery {
+        Recovery::None => "no guarantee: a restart calls the generator anew, so rows may be lost or repeated",
+        Recovery::Position => "exactly once: the generator resumes from the position in the checkpoint",
+        Recovery::Acknowledge => "at least once: a message is acknowledged when its rows are in a committed checkpoint",
     }
 }
 

@@ -1,6 +1,7 @@
 //! The sources and sinks in the package `highwater_sql.connectors`, with the facts that planning needs about them.
 
-use super::options::{ARGUMENT, Recovery, SINK, SOURCE};
+use super::options::{ARGUMENT, SINK, SOURCE};
+use highwater_connector::Recovery;
 use highwater_connector::{Changes, Table};
 use highwater_core::error::Error;
 

@@ -1,6 +1,6 @@
 //! A table whose rows a generator yields. Each worker that has splits runs their generators in one process.
 
-use super::options::{BOUNDED, Recovery, message_format};
+use super::options::{BOUNDED, guarantee_of, message_format, recovery_of};
 use super::ready;
 use super::split::{Generators, PythonSplit, Reading};
 use super::table_code::{TableCode, TableProcess};
@@ -8,7 +8,7 @@ use crate::python::message::{Message, columns_of};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use highwater_connector::bad::OnError;
-use highwater_connector::{Context, Side, Source, Split, SplitStart, Table};
+use highwater_connector::{Context, Recovery, Side, Source, Split, SplitStart, Table};
 use highwater_core::access;
 use highwater_core::batch::from_arrow;
 use highwater_core::error::poison::lock;
@@ -37,7 +37,7 @@ impl PythonSource {
         let ready = ready::source(table);
         let (recovery, bounded) = match &ready {
             Some(ready) => (ready.recovery, Some(false)),
-            None => (Recovery::of(options)?, options.if_given(&BOUNDED, |options, name| options.flag(name))?),
+            None => (recovery_of(options)?, options.if_given(&BOUNDED, |options, name| options.flag(name))?),
         };
         let reading = Reading {
             table: Arc::clone(&table.schema),
@@ -56,7 +56,7 @@ impl PythonSource {
         let entry = ready.as_ref().map(|ready| ready.entry);
         Ok(PythonSource {
             code: TableCode::new(options, Side::Read, entry, Arc::clone(&reading.schema), call)?,
-            guarantee: ready.map_or(recovery.guarantee(), |ready| ready.guarantee),
+            guarantee: ready.map_or(guarantee_of(recovery), |ready| ready.guarantee),
             input: ready::feed(table),
             hides_messages: reading.recovery == Recovery::Acknowledge && !ready::is_mqtt(table),
             query_refusal: ready::mqtt_query_refusal(table),
@@ -88,10 +88,14 @@ impl Source for PythonSource {
         self.reading.is_bounded
     }
 
+    fn recovery(&self) -> Recovery {
+        self.reading.recovery
+    }
+
     fn guarantee(&self, checkpoints: bool) -> Option<String> {
         let guarantee = match self.reading.recovery {
             Recovery::Position if !checkpoints => {
-                "no guarantee: without a checkpoint_store, each run starts without a position"
+                "no guarantee: without checkpoints, each run starts without a position"
             }
             Recovery::Acknowledge if !checkpoints => {
                 "at least once: a message is acknowledged when its rows are processed; state is not kept"

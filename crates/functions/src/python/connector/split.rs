@@ -7,13 +7,12 @@
 //! generator's own position is its cursor.
 
 use super::chunk::{Chunk, Form};
-use super::options::Recovery;
 use super::table_code::{CLOSE_TIMEOUT, TableProcess};
 use crate::python::message::Message;
 use arrow::array::AsArray;
 use arrow::datatypes::SchemaRef;
 use highwater_connector::bad::{Origin, RecordDecoder, Refused};
-use highwater_connector::{Acknowledgement, Polled, Split, SplitStart};
+use highwater_connector::{Acknowledgement, Polled, Recovery, Split, SplitStart};
 use highwater_core::access;
 use highwater_core::batch::{Batch, column_bytes, with_schema};
 use highwater_core::error::poison::lock;

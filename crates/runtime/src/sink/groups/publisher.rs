@@ -51,7 +51,7 @@ impl Target for GroupTarget {
         let mut publisher = self.publisher.take().map_or_else(|| self.open(ledger), Ok)?;
         let offered = self.offer(publisher.as_mut(), ledger);
         let remainder = offered.map_err(|error| ledger.failure(error, || publisher.refused()))?;
-        ledger.detect_other_copies(|| publisher.other_markers());
+        ledger.detect_other_copies(|| publisher.other_markers())?;
         self.publisher = Some(publisher);
 
         if remainder != Remainder::Ready {

@@ -56,6 +56,9 @@ impl Origin<'_> {
         };
         let has_markers = sink_step(plan, shards[0].0).sink.staging().is_some_and(|staging| !staging.repeats());
         let is_needless = !has_markers || self.beginning.generation == 1;
+        let location = store_root(self.store);
+        let stagings = shards.iter().filter_map(|(id, _)| sink_step(plan, *id).sink.staging());
+        stagings.for_each(|staging| staging.name_store(&location));
         Ledger {
             store: self.store.clone(),
             context: self.local.context.clone(),
@@ -66,6 +69,7 @@ impl Origin<'_> {
             lineage: Arc::new(Lineage::new(self.first, shards.iter().map(check).collect(), is_needless)),
             read_ahead: RefCell::default(),
             other_copies: OtherCopies::default(),
+            is_only_copy: self.beginning.is_only_copy,
             findings: Progress::default(),
             steps: shards.iter().map(|(id, _)| *id).collect(),
             plan: Arc::clone(plan),
@@ -89,6 +93,8 @@ pub struct Ledger {
     pub(super) lineage: Arc<Lineage>,
     read_ahead: RefCell<ReadAhead>,
     other_copies: OtherCopies,
+    /// See [`Beginning::is_only_copy`].
+    is_only_copy: bool,
     /// The skipped records and other copies that the next success reports.
     findings: Progress,
     /// For each shard, the step of its sink.
@@ -167,10 +173,22 @@ impl Ledger {
     }
 
     /// Detects another copy of the pipeline from the markers that `read` fetches from the target. Calls of `read` are rate-limited.
-    pub fn detect_other_copies(&mut self, read: impl FnOnce() -> Vec<(ShardName, Epoch)>) {
+    ///
+    /// # Errors
+    /// In a first run, whose start has missed the copy only because neither had published yet.
+    pub fn detect_other_copies(&mut self, read: impl FnOnce() -> Vec<(ShardName, Epoch)>) -> Result<()> {
         let tables = self.other_copies.poll(self.context.clock.monotonic(), read);
-        let shards = self.names.iter().enumerate().filter(|(_, name)| tables.contains(&name.table));
-        self.findings.other_copies.extend(shards.map(|(index, _)| index));
+        let is_doubled = |shard: &usize| tables.contains(&self.names[*shard].table) && !self.sink(*shard).is_shared;
+        let doubled = Vec::from_iter((0..self.names.len()).filter(is_doubled));
+        if let Some(shard) = doubled.first().filter(|_| self.is_only_copy) {
+            let error = Error::invalid(
+                "another pipeline of this name, with another checkpoint store, writes the same target",
+            )
+            .help("run only one of them; if both are meant to write it, set the table's option 'sink.shared' = 'true'");
+            return Err(within_table(error, self.table_among_several(*shard)));
+        }
+        self.findings.other_copies.extend(doubled);
+        Ok(())
     }
 
     /// Adds to `progress` what was found since the last success.
@@ -266,6 +284,12 @@ impl Ledger {
 fn sink_step(plan: &Plan, id: StepId) -> &SinkStep {
     let Action::Sink(sink) = &plan.steps[id].action else { unreachable!("only sinks are published") };
     sink
+}
+
+/// The value of `checkpoint_store` that leads to the pipeline's `store` from any working directory.
+pub fn store_root(store: &Store) -> String {
+    let location = store.full_location();
+    location.rsplit_once('/').map_or(location.as_str(), |(root, _)| root).to_owned()
 }
 
 /// The shards that sink `id` has with this number of `workers`.

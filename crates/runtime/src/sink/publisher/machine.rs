@@ -380,7 +380,7 @@ pub fn check_not_ahead(marker: Option<Epoch>, committed: Option<Epoch>) -> Resul
     let Some(ahead) = marker.filter(|_| marker > committed) else { return Ok(()) };
     let last = committed.map_or("has none yet".to_owned(), |epoch| format!("ends with {epoch}"));
     Err(Error::invalid(format!("checkpoint {ahead} is already published in the target system, but the store's log {last}"))
-        .help("was the checkpoint store restored from a backup? the sink would take new rows for ones that it has written, and drop them. Start with --from-savepoint NAME, which writes the rows since that savepoint again, or with an empty checkpoint store"))
+        .help("was the checkpoint store restored from a backup? the sink would take new rows for ones that it has written, and drop them. Make a savepoint with `highwater state save`, and start with --from-savepoint NAME, which writes the rows since the backup again"))
 }
 
 /// The number of `refused` records with its unit, for messages.

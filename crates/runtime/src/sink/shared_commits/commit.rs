@@ -115,7 +115,7 @@ impl Target for CommitTarget {
         let remainder = if self.is_maintenance_due { Remainder::Ready } else { Remainder::None };
         // All shards commit up to the same checkpoint, but only those with records move their markers.
         let visible = ledger.published.iter().copied().max().flatten();
-        ledger.detect_other_copies(|| committer.other_markers());
+        ledger.detect_other_copies(|| committer.other_markers())?;
         Ok((Progress { remainder, visible, has_checked: maintains, ..ledger.progress(task.committed) }, None))
     }
 }

@@ -16,9 +16,10 @@ mod copies;
 
 use super::Target;
 use crate::file::upload::{Destination, Part};
-use crate::storage::unique_token;
+use crate::storage::{Storage, unique_token};
 use bytes::Bytes;
 use copies::OtherCopies;
+use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_connector::{ShardName, Sink};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
@@ -43,6 +44,27 @@ struct Marker {
     /// Added to the epoch in part names, so that appended parts sort after the existing ones.
     #[serde(default)]
     offset: u64,
+    /// The location of the pipeline's checkpoint store.
+    store: Option<String>,
+}
+
+/// The markers of the incarnations that `search` wants, below the hidden `directory` of a sink.
+pub(super) fn find_markers(storage: &Storage, directory: &str, search: &MarkerSearch) -> Result<Vec<FoundMarker>> {
+    let mut found = Vec::new();
+    for object in storage.list(directory, None)? {
+        let owner = object.key.strip_prefix(directory).and_then(|name| name.split_once("/markers/")?.0.split_once('-'));
+        let Some((incarnation, Ok(shard))) = owner.map(|(incarnation, shard)| (incarnation, shard.parse())) else {
+            continue;
+        };
+        if search.wants_incarnation(incarnation)
+            && let Some((_, content)) = storage.get(&object.key, None)?
+            && let Ok(Marker { pipeline, table, epoch: Some(epoch), store, .. }) = serde_json::from_slice(&content)
+        {
+            let shard = ShardName { pipeline, incarnation: incarnation.to_owned(), table, shard };
+            found.push(FoundMarker { shard, epoch, store, target: None });
+        }
+    }
+    Ok(found)
 }
 
 /// The files of one shard.
@@ -80,6 +102,7 @@ impl MarkedFiles {
             None => files.check_first_use()?,
         }
         files.marker.pipeline.clone_from(&shard.pipeline);
+        files.marker.store = files.target.files.store.get().cloned();
         files.marker.offset = files.marker.offset.max(files.target.number_after_others()?);
         files.append()?;
         files.recover()?;
