@@ -11,3 +11,5 @@ ldd "$program" | grep -o '/[^ ]*' | xargs cp --parents --dereference -t "$root" 
 echo 'highwater:x:65532:65532::/var/lib/highwater:/nonexistent' >"$root/etc/passwd"
 install -d -m 1777 "$root/tmp"
 install -d -o 65532 -g 65532 "$root"/{data,store,var/lib/highwater}
+# A default store would vanish with its container, so `highwater run` has to ask for one.
+install -d -m 555 "$root/var/lib/highwater/runs"

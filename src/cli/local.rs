@@ -3,6 +3,7 @@
 pub(super) mod check;
 mod connections;
 mod copies;
+pub(super) mod default_store;
 pub(super) mod definition;
 pub(super) mod diff;
 pub(super) mod explain;

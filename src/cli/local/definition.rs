@@ -1,5 +1,6 @@
 //! The definition that a command is given: reads its file, plans it, and finds its checkpoints.
 
+use super::default_store;
 use crate::project::variables::with_defaults;
 use crate::resume::planner::Planner;
 pub use crate::resume::planner::all;
@@ -12,7 +13,7 @@ use highwater_checkpoint::unnamed;
 use highwater_core::error::{Error, Result};
 use highwater_format::text;
 use highwater_functions::python::preload;
-use highwater_plan::{Choices, Connectors, Offline, Plan};
+use highwater_plan::{Choices, Connectors, Offline, Plan, Settings};
 use highwater_runtime::StartFrom;
 use highwater_sql::{self as sql, graph};
 use std::io::Read;
@@ -59,7 +60,51 @@ impl Definition {
 
     /// Reads and plans the definition.
     pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
-        self.planned_to(Purpose::Check, &StartFrom::Latest, connectors).map(|planned| planned.plan)
+        self.planned_as_run(Purpose::Check, &StartFrom::Latest, connectors).map(|planned| planned.plan)
+    }
+
+    /// As [`Definition::planned_to`], with the [default store](default_store) if the pipeline needs a store and names none.
+    pub fn planned_as_run(&self, purpose: Purpose, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
+        let planned_as_written = || self.planned_to(purpose, from, connectors);
+        let is_suited = |planned: &Planned| default_store::suits(&planned.plan);
+        // Planning may need the checkpoint, as for the columns of a topic that has expired.
+        if let Some(resumed) = self.with_existing_default_store(connectors)? {
+            let planned = resumed.planned_to(purpose, from, connectors)?;
+            return if is_suited(&planned) { Ok(planned) } else { planned_as_written() };
+        }
+
+        let Some(location) = default_store::location_for(&self.file) else { return planned_as_written() };
+        let planned_with_store = || self.with_store(&location).planned_to(purpose, from, connectors);
+        match planned_as_written() {
+            Ok(planned) if planned.plan.settings.checkpoint_store.is_none() && is_suited(&planned) => {
+                planned_with_store()
+            }
+            Err(error) if default_store::is_missed_by(&error) => {
+                planned_with_store().ok().filter(is_suited).ok_or(error)
+            }
+            planned => planned,
+        }
+    }
+
+    /// The definition with the default store, if an earlier run has created that and the definition names no other.
+    pub fn with_existing_default_store(&self, connectors: &dyn Connectors) -> Result<Option<Definition>> {
+        let location = default_store::location_for(&self.file).filter(|location| Path::new(location).is_dir());
+        let Some(location) = location else { return Ok(None) };
+        Ok(self.settings(connectors)?.checkpoint_store.is_none().then(|| self.with_store(&location)))
+    }
+
+    /// The definition with the checkpoint store at `location`.
+    pub fn with_store(&self, location: &str) -> Definition {
+        let mut definition = self.clone();
+        definition.set.push(("checkpoint_store".to_owned(), location.to_owned()));
+        definition
+    }
+
+    /// Reads the settings of the definition, without planning it.
+    pub fn settings(&self, connectors: &dyn Connectors) -> Result<Settings> {
+        let name = self.file.display().to_string();
+        let settings_of = if graph::is_graph(&name) { graph::settings_of } else { sql::settings_of };
+        settings_of(sql::Text { name: &name, sql: &read_definition(&self.file)? }, &self.set, connectors)
     }
 
     /// Reads and plans the definition under the name that its checkpoints have.
@@ -73,6 +118,9 @@ impl Definition {
     }
 
     fn planned_under_stored_name(&self, purpose: Purpose, connectors: &dyn Connectors) -> Result<Planned> {
+        if let Some(resumed) = self.with_existing_default_store(connectors)? {
+            return resumed.planned_to(purpose, &StartFrom::Latest, connectors);
+        }
         let planned = self.planned_to(purpose, &StartFrom::Latest, connectors)?;
         Ok(self.replanned_as_on_server(&planned, purpose, &StartFrom::Latest, connectors)?.unwrap_or(planned))
     }

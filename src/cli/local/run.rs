@@ -14,6 +14,7 @@ mod stale_secrets;
 pub(in crate::cli) mod supervisor;
 mod version;
 
+use super::default_store;
 use super::definition::{Definition, Planned, read};
 use super::run::metrics::MetricsArguments;
 use super::run::progress::{Progress, REFRESH, relay};
@@ -131,6 +132,9 @@ pub struct Arguments {
     /// Skip records that a sink or its target permanently rejects
     #[arg(long, help_heading = "Checkpoints")]
     skip_refused: bool,
+    /// Allow a first start although its targets have rows that the pipeline has written from another checkpoint store; it writes all rows again
+    #[arg(long, help_heading = "Checkpoints")]
+    write_again: bool,
     /// Take the pipeline over from the server that runs it
     #[arg(long, help_heading = "Checkpoints")]
     take_over: bool,
@@ -197,7 +201,7 @@ fn run_version(
     let planned = if may_supervise {
         version::plan_with_retries(&arguments.definition, &arguments.start_from(), connectors)?
     } else {
-        arguments.definition.planned_to(purpose, &arguments.start_from(), connectors)?
+        arguments.definition.planned_as_run(purpose, &arguments.start_from(), connectors)?
     };
     let (Planned { plan, origin }, name_found) =
         match arguments.definition.replanned_as_on_server(&planned, purpose, &arguments.start_from(), connectors) {
@@ -208,6 +212,9 @@ fn run_version(
     let stored = plan.settings.checkpoint_store.is_some();
     arguments.refuse_without(stored)?;
     arguments.check_interactive(&plan)?;
+    if standalone {
+        default_store::prepare(&plan, &arguments.definition.file, arguments.hosts.is_some())?;
+    }
     let attempt = child::attempt()?;
     if may_supervise && stored {
         let broker = if plan.needs_embedded_broker() { Some(embedded_broker(arguments)?) } else { None };
@@ -246,6 +253,7 @@ fn run_version(
         (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
         _ => None,
     };
+    store.as_ref().map_or(Ok(()), fencing::expect_conditional_writes)?;
     let is_attempt = attempt.is_some();
     let command = skip_command(&arguments.definition, &plan, &origin, &arguments.repairs.repairs().skips, is_attempt);
     let mut start_options = arguments.start_options(origin, attempt, connectors);
@@ -315,7 +323,6 @@ fn run_version(
     let export = export.transpose()?;
     let record = |(version, store)| version::Recorder::start(version, store, running.control(), is_attempt);
     let recorder = version.zip(store.clone()).map(record).transpose()?;
-    let probe = store.as_ref().map(fencing::start_probe).transpose()?.flatten();
     let over = Arc::new(AtomicBool::new(false));
     if let Some(store) = store {
         refused_copies::retry(if arguments.ask { &[] } else { &mirrors }, &store, running.control(), &clock)?;
@@ -335,10 +342,6 @@ fn run_version(
     }
     if let Some(export) = export.filter(|_| result.is_ok()) {
         export.finish();
-    }
-    // A short run must not end before its warning. After a failure the store may not answer.
-    if let Some(probe) = probe.filter(|_| result.is_ok()) {
-        let _ = probe.join();
     }
     signals.close();
     if let Some(suspect) = run_control.suspect() {
@@ -377,6 +380,7 @@ impl Arguments {
             (self.accept_gap, "--accept-gap"),
             (self.skip_refused, "--skip-refused"),
             (!self.repairs.resets().is_empty(), "--reset-watermark"),
+            (self.write_again, "--write-again"),
             (self.take_over, "--take-over"),
         ];
         match given.into_iter().find(|(given, _)| *given && !stored) {
@@ -440,7 +444,7 @@ impl Arguments {
             takeovers: 0,
         };
         let Arguments { allow_dropped_state: drop_state, accept_gap, skip_refused, take_over, save_first, .. } = *self;
-        let Arguments { from_now, recompute, .. } = *self;
+        let Arguments { from_now, recompute, write_again, .. } = *self;
         let order = Order { attempt, take_over };
         let (isolate, starter) = (known_suspect(), Some(starter));
         let releasers = connectors.releasers();
@@ -454,6 +458,7 @@ impl Arguments {
             refill: self.refill.iter().cloned().collect(),
             undo: self.undo,
             skip_refused,
+            write_again,
             repairs: self.repairs.repairs(),
             isolate,
             starter,

@@ -1,6 +1,7 @@
 //! The hidden commands `inspect`, `load-python`, `try-connections`, `compare`, `preview` and `retained-logs`, which a server runs on definitions. They print their result as JSON.
 
 use super::footprint::Recorder;
+use crate::cli::local::default_store;
 use crate::cli::local::definition::{Definition, Planned, read};
 use crate::cli::local::plan_format::Format;
 use crate::cli::print_data;
@@ -101,15 +102,10 @@ impl Arguments {
     /// The plan as the server runs it: always with checkpoints.
     fn planned(&self, purpose: Purpose, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
         watch_supervisor()?;
-        let needs_store = |error: &Error| error.advice().is_some_and(|hint| hint.contains("SET 'checkpoint_store'"));
         let planned = match self.definition.planned_to(purpose, from, connectors) {
             Ok(planned) if planned.plan.settings.checkpoint_store.is_some() => planned,
-            Err(error) if !error.each().any(needs_store) => return Err(error),
-            _ => {
-                let mut definition = self.definition.clone();
-                definition.set.push(("checkpoint_store".to_owned(), self.default_store.clone()));
-                definition.planned_to(purpose, from, connectors)?
-            }
+            Err(error) if !default_store::is_missed_by(&error) => return Err(error),
+            _ => self.definition.with_store(&self.default_store).planned_to(purpose, from, connectors)?,
         };
         planned.plan.check()?;
         Ok(planned)

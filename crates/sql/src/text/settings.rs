@@ -56,7 +56,7 @@ const EXPRESSION_ERRORS: OptionSpec = OptionSpec::both(
 const CHECKPOINT_STORE: OptionSpec = OptionSpec::both(
     "checkpoint_store",
     Takes::Text,
-    Preset::None("none: a run begins where the definition says"),
+    Preset::None("the server's, or one in the user's state folder if the pipeline needs it"),
     "where checkpoints are kept: a directory, or a URL that begins with `s3://`, `gs://` or `az://`",
 );
 const CHECKPOINT_INTERVAL: OptionSpec = OptionSpec::both(

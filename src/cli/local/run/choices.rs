@@ -36,6 +36,8 @@ pub(super) fn agree(
     if fingerprint == own && columns == plan.choices.columns && known_tables == plan.choices.known_tables {
         return Ok(plan);
     }
+    // The definition itself does not name a default store.
+    let definition = definition.with_store(plan.settings.checkpoint_store.as_deref().unwrap_or_default());
     let replanned = definition.plan_with(&Choices { join_orders, columns, known_tables, ..plan.choices }, connectors);
     let agreed = replanned.map(|replanned| Plan { settings: plan.settings, ..replanned }).and_then(|plan| {
         if plan.fingerprint() == fingerprint {

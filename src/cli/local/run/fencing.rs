@@ -1,32 +1,26 @@
-//! Warns of a checkpoint store that cannot fence an earlier run. A server refuses such a store, but `run` has always accepted it.
+//! Refuses a checkpoint store that cannot fence an earlier run.
 
 use highwater_checkpoint::store::{Store, nonce};
 use highwater_core::error::{Error, Result};
-use std::thread::JoinHandle;
-use tracing::{debug, warn};
+use tracing::debug;
 
-/// Tests `store` on a thread, so that the start need not wait for it. None for a directory, whose links are always exclusive.
-pub(super) fn start_probe(store: &Store) -> Result<Option<JoinHandle<()>>> {
+/// Tests `store`, unless it is a directory, whose links are always exclusive.
+pub(super) fn expect_conditional_writes(store: &Store) -> Result<()> {
     if store.is_local() {
-        return Ok(None);
+        return Ok(());
     }
-    let store = store.clone();
-    // The run itself reports a store that fails.
-    let probe =
-        move || probe(&store).unwrap_or_else(|error| debug!("the test of conditional writes has failed: {error}"));
-    let thread = std::thread::Builder::new().name("fencing".into()).spawn(probe);
-    thread.map(Some).map_err(|error| Error::unavailable("no thread is left").caused_by(error))
-}
-
-fn probe(store: &Store) -> Result<()> {
-    // A sweep removes the object if the run dies before it does.
+    // A sweep removes the object if the run does not.
     let path = format!("control/probe-{}", nonce()?);
-    if store.create_and_verify(&path, nonce)?.is_none() {
-        warn!(
-            "the checkpoint store at {} ignores conditional writes (If-None-Match), so it cannot fence an earlier run: two runs at once \
-             can corrupt the checkpoints and write rows twice. Use a store that supports them",
-            store.location()
-        );
+    // The start reports a store that fails, and makes room in one that is full.
+    let tested = store.create_and_verify(&path, nonce);
+    let Ok(kept) = tested.inspect_err(|error| debug!("the test of conditional writes has failed: {error}")) else {
+        return Ok(());
+    };
+    _ = store.delete(&path);
+    if kept.is_some() {
+        return Ok(());
     }
-    store.delete(&path)
+    Err(Error::invalid("it ignores conditional writes (If-None-Match), so two runs at once could corrupt the checkpoints and write rows twice")
+        .help("use a store that supports them, such as a directory, Amazon S3, or a recent release of an S3-compatible server")
+        .within(format!("checkpoint store {}", store.location())))
 }

@@ -54,7 +54,7 @@ pub fn plan_with_retries(definition: &Definition, from: &StartFrom, connectors: 
     let mut timer = refusal_timer(definition);
     let mut pause = Duration::ZERO;
     loop {
-        match definition.planned_to(Purpose::Supervise, from, connectors) {
+        match definition.planned_as_run(Purpose::Supervise, from, connectors) {
             Err(error) if may_pass(&error) && has_worked(definition, connectors).unwrap_or(false) => {
                 if timer.gives_up(true, Duration::ZERO, clock.monotonic()) {
                     return Err(error);
@@ -73,10 +73,8 @@ pub fn plan_with_retries(definition: &Definition, from: &StartFrom, connectors: 
 
 fn has_worked(definition: &Definition, connectors: &dyn Connectors) -> Result<bool> {
     let Some(version) = digest(definition) else { return Ok(false) };
-    let name = definition.file.display().to_string();
-    let content = read_definition(&definition.file)?;
-    let settings_of = if graph::is_graph(&name) { graph::settings_of } else { sql::settings_of };
-    let settings = settings_of(sql::Text { name: &name, sql: &content }, &definition.set, connectors)?;
+    let resumed = definition.with_existing_default_store(connectors)?;
+    let settings = resumed.as_ref().unwrap_or(definition).settings(connectors)?;
     let Some(location) = &settings.checkpoint_store else { return Ok(false) };
     version.has_worked(&Store::existing(location, &settings.name)?)
 }
