@@ -74,6 +74,7 @@ NEEDS: dict[str, tuple[Callable[[], bool], str]] = {
     "network namespaces": (can_make_namespaces, f"{INSTALL} iproute2, and run as root with CAP_SYS_ADMIN and CAP_NET_ADMIN"),
     "OpenSearch": JRE,
     "OpenSSL": (lambda: has("openssl"), f"{INSTALL} openssl"),
+    "other accounts": (lambda: succeeds("setpriv", "--reuid=65534", "curl", "--version"), f"{INSTALL} curl, and run as root"),
     "PostgreSQL": (lambda: has("initdb"), f"{INSTALL} postgresql"),
     "PostgreSQL 18": (
         lambda: postgres_version() >= 18,

@@ -368,6 +368,25 @@ fn a_hosts_file_with_a_mistake_is_refused_with_its_line() {
 }
 
 #[test]
+fn hosts_beyond_loopback_need_tls_or_consent() {
+    let place = Place::new(&[("words.sql", WORD_COUNT)]);
+    let own = free_hosts(1);
+    // No secret is given, so a run that passes the check ends before it opens a socket.
+    for (other, flags, said) in [
+        ("192.0.2.1:7000", &[][..], "192.0.2.1:7000 is not a loopback address"),
+        ("b.example.com:7000", &[], "--insecure"),
+        ("localhost:7000", &["--bind", "0.0.0.0:7000"], "0.0.0.0:7000 is not a loopback address"),
+        ("[::1]:7000", &[], "share no secret"),
+        ("192.0.2.1:7000", &["--insecure"], "share no secret"),
+        ("192.0.2.1:7000", &["--insecure", "--tls", "certs"], "cannot be used with"),
+    ] {
+        fs::write(place.path("hosts"), format!("{own}\n{other}\n")).unwrap();
+        let (code, _, err) = place.run(&[&["run", "words.sql", "--hosts", "hosts", "--process", "0"], flags].concat());
+        assert!(code == 2 && err.contains(said), "{other} {flags:?}: {err}");
+    }
+}
+
+#[test]
 fn exit_codes_say_what_to_do() {
     let (place, _) = words();
     let with = |name: &'static str, from: &str, to: &str| {

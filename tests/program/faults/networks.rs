@@ -396,7 +396,7 @@ impl TwoMachines {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.names[process], env!("CARGO_BIN_EXE_highwater")]);
         command.args(["run", "pipeline.sql", "--no-progress", "--hosts", "hosts", "--process", &process.to_string()]);
-        command.args(["--peer-timeout", "5s", "--connect-timeout", "60s"]).current_dir(job.dir.path());
+        command.args(["--insecure", "--peer-timeout", "5s", "--connect-timeout", "60s"]).current_dir(job.dir.path());
         command.env("HIGHWATER_MESH_SECRET", "5a".repeat(32)).stdin(Stdio::null());
         Run::of(command, job.path(&format!("{}.err", crate::support::kafka::unique("host"))))
     }

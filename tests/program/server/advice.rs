@@ -35,7 +35,7 @@ impl Advice {
     }
 
     /// The advised flag `name`, and the next `values` words.
-    fn flag(&self, name: &str, values: usize) -> String {
+    pub(super) fn flag(&self, name: &str, values: usize) -> String {
         let words = self.0.split(' ').map(|word| word.trim_matches(['`', ',', ';', ':', '?', '(', ')']));
         let words = Vec::from_iter(words.skip_while(|word| *word != name).take(1 + values));
         assert_eq!(words.len(), 1 + values, "no {name} in {self:?}");
@@ -51,7 +51,7 @@ impl Machine {
     }
 
     /// Runs a command line that fails, and returns its advice.
-    fn provoke(&self, line: &str) -> Advice {
+    pub(super) fn provoke(&self, line: &str) -> Advice {
         let (code, out, said) = self.run(&Vec::from_iter(line.split(' ')));
         assert_ne!(code, 0, "{line}: {out}");
         println!("highwater {line}\n{said}");

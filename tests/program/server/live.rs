@@ -86,7 +86,7 @@ fn a_pipeline_says_what_it_waits_for() {
         ("day.sql", &day),
         ("seldom.sql", &seldom),
         ("readings.sql", READINGS),
-        ("bad.sql", &COPY.replace("in.jsonl", "bad.jsonl")),
+        ("bad.sql", &COPY.replace("in.jsonl", "bad.jsonl").replace("out/", "bad/")),
         ("bad.jsonl", "{\"n\": \"x\"}\n"),
     ]);
     machine.append(0..10);

@@ -3,6 +3,7 @@
 mod accounts;
 mod advice;
 mod backlogs;
+mod collisions;
 mod commands;
 mod container;
 mod diff;
@@ -21,6 +22,7 @@ mod page;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod preview;
+mod privacy;
 #[cfg(feature = "postgres")]
 mod probation;
 mod refused_rows;
@@ -502,6 +504,7 @@ fn a_pipeline_is_drained_saved_and_begun_at_its_savepoint() {
     let text: String = files.filter(|path| path.is_file()).map(|path| fs::read_to_string(path).unwrap()).collect();
     assert!(text.contains("{\"n\":100}"), "the window was closed early: {text}");
 
+    machine.ask(&["rm", "windows"]);
     fs::remove_dir_all(machine.path("out")).unwrap();
     machine.ask(&["submit", "copy.sql"]);
     machine.wait_for_copies(100);

@@ -1,4 +1,4 @@
-//! A project is deployed with `plan` and `apply`, and `submit` notices when files collide.
+//! A project is deployed with `plan` and `apply`.
 
 use super::{COPY, Machine, broker_with, topic};
 use crate::support::documents::root;
@@ -10,20 +10,20 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 /// A checkout of a project in a machine's folder.
-struct Checkout<'a> {
-    machine: &'a Machine,
-    folder: &'static str,
+pub(super) struct Checkout<'a> {
+    pub machine: &'a Machine,
+    pub folder: &'static str,
 }
 
 impl Checkout<'_> {
-    fn write(&self, file: &str, text: &str) {
+    pub(super) fn write(&self, file: &str, text: &str) {
         let path = self.machine.path(self.folder).join(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
     #[track_caller]
-    fn edit(&self, file: &str, from: &str, to: &str) {
+    pub(super) fn edit(&self, file: &str, from: &str, to: &str) {
         let text = fs::read_to_string(self.machine.path(self.folder).join(file)).unwrap();
         assert!(text.contains(from), "{file} lacks {from}");
         self.write(file, &text.replace(from, to));
@@ -42,7 +42,7 @@ impl Checkout<'_> {
 
     /// Checks the exit code of a command, and that it prints all `parts`.
     #[track_caller]
-    fn expect(&self, arguments: &[&str], code: i32, parts: &[&str]) {
+    pub(super) fn expect(&self, arguments: &[&str], code: i32, parts: &[&str]) {
         let (found, printed) = self.run(arguments);
         assert!(found == code && parts.iter().all(|part| printed.contains(part)), "{arguments:?}: {found}\n{printed}");
     }
@@ -404,7 +404,10 @@ fn a_project_adopts_a_pipeline_and_respects_what_others_do() {
     other.write("copy.sql", COPY);
     other.expect(&["plan"], 2, &["belongs to environment 'dev' of project 'numbers'"]);
     other.edit("highwater.toml", "pipelines.copy", "pipelines.twin");
-    other.expect(&["plan"], 2, &["which has the rows of 'copy'"]);
+    other.expect(&["plan"], 2, &["which has the rows of 'copy'", "'sink.shared'", "shared_targets"]);
+    other.edit("copy.sql", "'out/',", "'out/', 'sink.shared' = 'true',");
+    other.expect(&["plan"], 1, &["1 to create"]);
+    other.write("copy.sql", COPY);
     other.edit("highwater.toml", "'other'", "'other'\nshared_targets = ['out']");
     other.expect(&["plan", "--prune"], 1, &["1 to create, 0 unchanged."]);
 
@@ -431,31 +434,4 @@ fn a_project_adopts_a_pipeline_and_respects_what_others_do() {
     machine.ask(&["start", "copy"]);
     machine.append(3..6);
     machine.wait_for_copies(6);
-}
-
-#[test]
-fn submit_tells_another_checkout_from_another_file() {
-    let broker = broker_with(&[("in", 1), ("north", 1), ("south", 1)]);
-    let table = |name: &str| format!("CREATE TABLE {name}_rows (n INT) WITH ({});", topic(&broker.address(), name));
-    let copy_to =
-        |name: &str| format!("{} {} INSERT INTO {name}_rows SELECT n FROM in_rows;", table("in"), table(name));
-    let machine = Machine::new(&[]);
-    let [one, two] = ["one", "two"].map(|folder| Checkout { machine: &machine, folder });
-    for checkout in [&one, &two] {
-        checkout.write("north/job.sql", &copy_to("north"));
-        checkout.write("in.jsonl", "");
-        checkout.write("copy.sql", COPY);
-        checkout.expect(&["submit", "north/job.sql"], 0, &["version 1"]);
-    }
-    // its relative paths lead elsewhere
-    one.expect(&["submit", "copy.sql"], 0, &["version 1"]);
-    two.expect(&["submit", "copy.sql", "--reprocess", "beginning"], 0, &["version 2"]);
-
-    two.write("again.sql", &copy_to("north"));
-    two.expect(&["submit", "again.sql", "--dry-run"], 0, &["pipeline 'job' also writes topic \"north\""]);
-    two.write("south/job.sql", &copy_to("south"));
-    let warning = ["one/north/job.sql, and topic \"north\" is no longer written", "--name"];
-    two.expect(&["submit", "south/job.sql", "--dry-run"], 0, &warning);
-    let (code, printed) = two.run(&["submit", "south/job.sql", "--name", "south"]);
-    assert!(code == 0 && !printed.contains("warning"), "{printed}");
 }

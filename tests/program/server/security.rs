@@ -215,6 +215,8 @@ fn a_server_does_not_start_unprotected_or_with_files_that_cannot_work() {
     for (options, expected) in [
         ("--listen 192.0.2.1", "needs --tls and --tokens"),
         ("--listen 192.0.2.1 --tls certs/other", "needs --tls and --tokens"),
+        ("--listen 192.0.2.1 --tokens tokens", "needs --tls and --tokens"),
+        ("--insecure --tokens tokens", "cannot be used with"),
         ("--listen 192.0.2.1 --insecure --store here", "pass --shared"),
         ("--tls certs/other", "it is not valid for '127.0.0.1'"),
         ("--tls certs", "cert.pem: No such file"),
@@ -224,4 +226,16 @@ fn a_server_does_not_start_unprotected_or_with_files_that_cannot_work() {
             machine.run(&["server", "--dir", "state"].into_iter().chain(options.split(' ')).collect::<Vec<_>>());
         assert!(code == 2 && error.contains(expected), "{options}: {error}");
     }
+}
+
+#[test]
+fn a_context_takes_no_credential_that_it_would_not_use() {
+    let machine = Machine::unstarted(folder_with(&[("file", "")]), None);
+    let set = |url, flag| machine.run(&["server", "context", "set", "test", url, flag, "file"]);
+    for (url, flag) in [("http://127.0.0.1:7420", "--ca"), ("http://a.example.com:7420", "--token-file")] {
+        let (code, _, error) = set(url, flag);
+        assert!(code == 2 && error.contains(&format!("{flag} has no effect")), "{error}");
+        assert_eq!(set(&url.replace("http", "https"), flag).0, 0);
+    }
+    assert_eq!(set("http://localhost:7420", "--token-file").0, 0);
 }

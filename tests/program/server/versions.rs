@@ -238,6 +238,7 @@ fn waiting_ends_with_the_error_of_a_version_that_cannot_start() {
     let machine = Machine::new(&[("in.jsonl", ""), ("bad.jsonl", "no JSON\n"), ("bad.sql", &failing)]);
     let (code, error) = machine.refusal(&["submit", "bad.sql", "--wait"]);
     assert!(code == 3 && error.contains("bad.jsonl"), "{error}");
+    machine.ask(&["rm", "bad"]);
 
     machine.submit("copy", COPY, &["--wait"]);
     assert!(machine.describe("copy")["checkpoint"].is_u64());

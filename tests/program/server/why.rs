@@ -236,7 +236,8 @@ fn a_broker_that_is_gone_and_the_backlog_behind_it() {
     for delivery in ["at-least-once", "exactly-once"] {
         let definition = format!(
             "SET 'inflight_bytes' = '64 KiB'; SET 'idle_timeout' = 'off'; CREATE TABLE numbers {TIMED} WITH ({}); {WINDOWS}
-             CREATE TABLE copies (n BIGINT) WITH ({}, 'delivery' = '{delivery}'); INSERT INTO copies SELECT n FROM numbers;",
+             CREATE TABLE copies (n BIGINT) WITH ({}, 'delivery' = '{delivery}', 'sink.shared' = 'true');
+             INSERT INTO copies SELECT n FROM numbers;",
             topic(&at, "in"),
             topic(&output.address(), "out")
         );

@@ -45,7 +45,7 @@ fn serve(folder: &Path, access: Access) -> u16 {
         rebalance_after: None,
         mesh_ports: (0, 0),
     };
-    let network = Network { listen: address.ip(), tls: None, tokens: None };
+    let network = Network { listen: address.ip(), tls: None, tokens: None, admits_owner: false };
     let (server, _) = Server::open(places, node_options, network, Arc::new(SystemClock::default())).unwrap();
     postgres::serve(server, listener, access).unwrap();
     address.port()
@@ -65,6 +65,7 @@ async fn clients_need_the_current_certificate_and_token() {
     let access = Access {
         tls: Some(Arc::new(move || Arc::clone(&for_tls.lock().unwrap().0))),
         accepts: Some(Arc::new(move |password| password == for_token.lock().unwrap().1)),
+        ..Access::default()
     };
     let folder = tempfile::tempdir().unwrap();
     let port = serve(folder.path(), access);
