@@ -24,6 +24,8 @@ class Client:
     def __init__(
         self, url: str | None = None, *, context: str | None = None, token: str | None = None, ca: str | os.PathLike[str] | None = None
     ) -> None:
+        if ca and url and url.lower().startswith("http://"):
+            raise error_of("invalid", f"`ca` has no effect, because {url} is not encrypted\nhelp: give a URL that begins with https://")
         self._server = flags(server=url, context=context)
         secrets = {"HIGHWATER_TOKEN": token, "HIGHWATER_CA": ca}
         self._environment = {"NO_COLOR": "1"} | {name: os.fspath(value) for name, value in secrets.items() if value}

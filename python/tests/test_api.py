@@ -392,6 +392,11 @@ def test_an_unsupported_hint_gets_advice_for_its_kind(hint, advice):
         hw.function(score)
 
 
+def test_an_authority_for_a_server_without_tls_is_refused():
+    with pytest.raises(hw.InvalidError, match="`ca` has no effect"):
+        hw.Client("http://127.0.0.1:1", ca="ca.pem")
+
+
 def test_submit_says_how_to_declare_functions():
     with pytest.raises(hw.InvalidError, match="CREATE FUNCTION"):
         hw.Client("http://127.0.0.1:1").submit("SELECT 1", functions=[len])
