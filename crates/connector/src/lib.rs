@@ -391,12 +391,21 @@ pub trait Source: Send + Sync {
 pub struct Owner(String);
 
 impl Owner {
+    /// The most letters of the names of the pipeline and the table that an identity has.
+    const NAME_LETTERS: usize = 35;
+
     /// The identity of `table` in `pipeline`, whose checkpoints are at the absolute location `store`.
     pub fn new(store: &str, pipeline: &str, table: &str) -> Self {
         let plain = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '_' };
-        let name: String = format!("{pipeline}_{table}").chars().map(plain).take(35).collect();
+        let name: String = format!("{pipeline}_{table}").chars().map(plain).take(Self::NAME_LETTERS).collect();
         let hash = blake3::hash([store, pipeline, table].join("\0").as_bytes()).to_hex();
         Owner(format!("{name}_{}", &hash[..12]))
+    }
+
+    /// True if the `other` identity shows the same names of pipeline and table, so that only the stores differ.
+    pub fn is_namesake_of(&self, other: &str) -> bool {
+        let [own, other] = [self.as_str(), other].map(|text| text.rsplit_once('_').map(|(name, _)| name));
+        own == other && own.is_some_and(|name| name.len() < Self::NAME_LETTERS)
     }
 
     /// The identity as text.

@@ -24,7 +24,8 @@ pub struct LogTable<'a> {
     pub name: &'a str,
     /// Its source.
     pub source: &'a dyn Source,
-    /// As for [`Source::reserve`]; none if the run will not be resumed.
+    /// As for [`Source::reserve`]; none if the run will not be resumed. [`Source::resume_together`] gets one only if the splits come from
+    /// a savepoint and name reservations that the store has no record of, which may be another pipeline's.
     pub owner: Option<Owner>,
     /// The restored splits that have not ended; none if the table was not read before.
     pub splits: Option<Vec<SplitStart>>,

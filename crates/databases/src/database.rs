@@ -56,7 +56,7 @@ pub const SSL_CA: OptionSpec = OptionSpec::both(
     "ssl.ca.location",
     Takes::Text,
     Preset::None("those of the system"),
-    "a PEM file with the certificate authorities that are trusted",
+    "a PEM file with the certificate authorities by which the server is verified, also in mode `require`",
 );
 
 /// `ssl.certificate.location`: the client's certificate.

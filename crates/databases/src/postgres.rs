@@ -23,6 +23,8 @@ mod ddl;
 #[cfg(feature = "postgres")]
 mod facts;
 #[cfg(feature = "postgres")]
+mod handshake;
+#[cfg(feature = "postgres")]
 mod history;
 #[cfg(feature = "postgres")]
 mod jdbc;
@@ -43,6 +45,8 @@ mod parameters;
 #[cfg(feature = "postgres")]
 mod pgoutput;
 #[cfg(feature = "postgres")]
+mod pool;
+#[cfg(feature = "postgres")]
 mod probe;
 #[cfg(feature = "postgres")]
 mod publication;
@@ -52,6 +56,8 @@ mod release;
 mod replication;
 #[cfg(feature = "postgres")]
 mod schemas;
+#[cfg(feature = "postgres")]
+mod security;
 #[cfg(feature = "postgres")]
 mod server;
 #[cfg(feature = "postgres")]
@@ -64,6 +70,8 @@ mod snapshot;
 pub mod source;
 #[cfg(feature = "postgres")]
 mod stream;
+#[cfg(feature = "postgres")]
+mod synchronous;
 #[cfg(feature = "postgres")]
 mod target;
 #[cfg(feature = "postgres")]

@@ -232,7 +232,8 @@ impl Preparation<'_> {
         let make = |manifest: &Manifest, going_back: GoingBack| {
             let schemas = &self.start.schemas;
             let refills = Refills { asked: self.options.refill.clone(), copies: schemas.replaced.clone() };
-            let requests = Requests { refills, shows_keyed_sinks, going_back };
+            let restores_savepoint = matches!(self.options.from, StartFrom::Savepoint(_));
+            let requests = Requests { refills, shows_keyed_sinks, going_back, restores_savepoint };
             Decision::make(manifest, self.plan, options, self.context, &schemas.resyncs, &requests)
         };
         let history = self.stored.history.as_ref().filter(|_| !is_finished && !manifest.predates_lineages());

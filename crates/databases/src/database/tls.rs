@@ -64,7 +64,26 @@ impl Tls {
         } else {
             None
         };
-        Ok(Tls { mode, authorities: options.text(&SSL_CA).map(str::to_owned), identity })
+        let tls = Tls { mode, authorities: options.text(&SSL_CA).map(str::to_owned), identity };
+        tls.expect_files_used(SSL_MODE.name).map_err(|error| options.value_error(&SSL_MODE, error))?;
+        Ok(tls)
+    }
+
+    /// The mode of connections, where `default` is the database's. Whoever names authorities wants the server verified by them.
+    pub fn mode_or(&self, default: Mode) -> Mode {
+        let mode = self.mode.unwrap_or(default);
+        if self.authorities.is_some() && mode != Mode::Disable { mode.max(Mode::VerifyCa) } else { mode }
+    }
+
+    /// Refuses certificates for connections whose TLS `parameter` has disabled.
+    pub fn expect_files_used(&self, parameter: &str) -> Result<()> {
+        match self.authorities.as_ref().or(self.identity.as_ref().map(|(certificate, _)| certificate)) {
+            Some(file) if self.mode == Some(Mode::Disable) => {
+                Err(Error::invalid(format!("the certificate '{file}' has no effect, because {parameter} disables TLS"))
+                    .help("leave one of them out"))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -82,6 +82,22 @@ impl JdbcParameters {
             _ => self.require_ssl.filter(|required| *required).map(|_| Mode::Require),
         }
     }
+
+    /// Refuses a parameter that asks for more than the `mode` which the others have led to.
+    pub(super) fn expect_met(&self, mode: Mode) -> Result<()> {
+        let demands = [
+            (self.verify, Mode::VerifyCa, "the server's certificate to be verified"),
+            (self.require_ssl, Mode::Require, "TLS to be required"),
+            (self.use_ssl, Mode::Prefer, "TLS"),
+        ];
+        match demands.into_iter().find(|(flag, least, _)| *flag == Some(true) && mode < *least) {
+            Some((.., demand)) => {
+                Err(Error::invalid(format!("a parameter asks for {demand}, but another one overrides it"))
+                    .help("say it with sslMode alone"))
+            }
+            None => Ok(()),
+        }
+    }
 }
 
 /// Parses `sslMode`, in the words of either driver.

@@ -140,7 +140,7 @@ impl Server {
 
 impl Address {
     fn mode(&self) -> Mode {
-        self.tls.mode.unwrap_or(if self.tls.authorities.is_some() { Mode::VerifyCa } else { Mode::Prefer })
+        self.tls.mode_or(Mode::Prefer)
     }
 
     fn parse(url: &str) -> Result<Self> {
@@ -167,6 +167,8 @@ impl Address {
             }
         }
         tls.mode = tls.mode.or(jdbc.mode(mariadb.is_some()));
+        tls.expect_files_used("the URL")?;
+        jdbc.expect_met(tls.mode_or(Mode::Prefer))?;
         let user = jdbc.user.or(options.get_user().map(str::to_owned));
         let password = jdbc.password.or(options.get_pass().map(str::to_owned));
         Ok(Address { options: OptsBuilder::from_opts(options).user(user).pass(password).into(), tls })

@@ -19,7 +19,7 @@ pub(super) fn alterer(table: &Table) -> Result<Option<Alterer>> {
     let connect = move || -> Result<Box<dyn Ddl>> {
         let mut client = server.connect(&format!("table {name}"))?;
         // Readers queue behind a statement that waits for its lock.
-        client.run("SET lock_timeout TO '10s'; SET statement_timeout TO 0")?;
+        client.set("SET lock_timeout TO '10s'; SET statement_timeout TO 0")?;
         client.set_timeout(ALTER_TIMEOUT);
         Ok(Box::new(PostgresDdl(client)))
     };

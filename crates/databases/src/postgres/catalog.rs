@@ -3,7 +3,7 @@
 use super::server::{Address, Client, Server};
 use super::target::{TableName, Target, quoted};
 use super::values::Conversion;
-use super::wire::Wire;
+use super::wire::{Purpose, Wire};
 use crate::cdc::{Layout, START_OVER, TableNames, UniqueKey, check_key};
 use highwater_core::error::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
@@ -181,13 +181,13 @@ impl Relation {
 
     /// Opens a connection for a snapshot.
     pub(super) fn connect(&self) -> Result<Wire> {
-        Wire::connect(&self.address, false)
+        Wire::connect(&self.address, Purpose::Snapshots)
     }
 
     /// Opens a connection for replication, which the server shows as `application`.
     pub(super) fn connect_replication(&mut self, application: &str) -> Result<Wire> {
         self.address.config.application_name(application);
-        Wire::connect(&self.address, true).map_err(|error| match (error.kind(), error.advice()) {
+        Wire::connect(&self.address, Purpose::Replication).map_err(|error| match (error.kind(), error.advice()) {
             (ErrorKind::Invalid, None) => error.help("to read changes the role needs ALTER ROLE … REPLICATION"),
             _ => error,
         })

@@ -4,7 +4,7 @@ use super::TABLE_NAME;
 use super::server::Server;
 use super::slot::LOG_END;
 use super::target::{TableName, quoted};
-use super::wire::{Wire, malformed};
+use super::wire::{Purpose, Wire, malformed};
 use crate::cdc::{CHANGES, Cursor};
 use crate::comparison::{Column, Database, Dialect, Literal, LogPosition, Row, Table, find_column};
 use arrow::datatypes::DataType;
@@ -24,8 +24,7 @@ const DIALECT: Dialect = Dialect {
 };
 
 /// A row that a policy hides must not be taken for a deleted one. A repair that hangs must not keep its locks.
-const SETTINGS: &str = "SET row_security TO off; SET jit TO off; SET default_transaction_isolation TO 'read committed'; \
-    SET idle_in_transaction_session_timeout TO '1min'";
+const SETTINGS: &str = "SET row_security TO off; SET jit TO off; SET idle_in_transaction_session_timeout TO '1min'";
 
 /// Name, type and collation of the columns of the table whose oid follows, and the kind of that table.
 const COLUMNS: &str = "\
@@ -38,8 +37,10 @@ WHERE a.attnum > 0 AND NOT a.attisdropped AND c.oid =";
 /// Connects to the database that `options` name.
 pub(crate) fn connect(options: &Options) -> Result<Box<dyn Database>> {
     let address = Server::read(options)?.address()?;
-    let mut wire = Wire::connect(&address, false).map_err(|error| error.within(address.display()))?;
-    wire.run(SETTINGS)?;
+    let mut wire = Wire::connect(&address, Purpose::Transactions).map_err(|error| error.within(address.display()))?;
+    // A default for later transactions has no effect on the one in which it is set.
+    let isolation = if wire.is_pooled() { "transaction_isolation" } else { "default_transaction_isolation" };
+    wire.set(&format!("{SETTINGS}; SET {isolation} TO 'read committed'"))?;
     Ok(Box::new(Compared(wire)))
 }
 

@@ -150,6 +150,16 @@ impl Facts {
         Ok(Facts { publication, partitions: Digest::of(&partitions), storage, ..columns })
     }
 
+    /// True if the publication of `relation` has had all changes since these facts.
+    pub(super) fn is_still_published(&self, client: &Client, relation: &Relation, layout: &Layout) -> Result<bool> {
+        Ok(relation.check_published(client, layout)?.continues(&self.publication))
+    }
+
+    /// These facts, for a table that goes on with the publication of `relation`.
+    pub(super) fn with_publication(self, client: &Client, relation: &Relation, layout: &Layout) -> Result<Self> {
+        Ok(Facts { publication: relation.check_published(client, layout)?, ..self })
+    }
+
     /// See [`Catalog::notices_rewrites`](highwater_connector::catalog::Catalog::notices_rewrites).
     pub(super) fn notices_rewrites(&self) -> bool {
         self.storage.is_some()

@@ -54,6 +54,11 @@ impl JdbcParameters {
         Ok(true)
     }
 
+    /// True if the URL has `ssl=true`.
+    pub(super) fn asks_for_tls(&self) -> bool {
+        self.ssl
+    }
+
     /// The `sslmode` of a URL that has none.
     pub(super) fn sslmode(&self) -> Option<&'static str> {
         self.ssl.then_some(if self.trusts_all { "require" } else { "verify-full" })

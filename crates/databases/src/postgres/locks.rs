@@ -11,12 +11,6 @@ SELECT pid, usename::text, application_name, extract(epoch FROM now() - xact_sta
   (SELECT relation::regclass::text FROM pg_locks WHERE pid = {pid} AND relation IS NOT NULL AND (NOT granted OR locktype = 'tuple') LIMIT 1) \
 FROM queue LEFT JOIN pg_stat_activity USING (pid) ORDER BY cardinality(pg_blocking_pids(pid)), xact_start LIMIT 1";
 
-/// The backend PID of `client`. A database that is only compatible may have none.
-pub(super) fn session(client: &Client) -> Option<String> {
-    let row = client.query("SELECT pg_backend_pid()::text", &[]).ok()?.pop()?;
-    row.try_get(0).ok()
-}
-
 /// The lock that blocks the backend with this `pid`, if any.
 pub(super) fn find(client: &Client, pid: &str) -> Result<Option<Lock>> {
     let Some(row) = client.query(&HOLDER.replace("{pid}", pid), &[])?.pop() else { return Ok(None) };

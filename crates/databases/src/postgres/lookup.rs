@@ -1,7 +1,7 @@
 //! Looks rows up by key: one query for many keys, each of which may have several rows.
 
 use super::parameters::{Values, converted, equals, unnest};
-use super::server::{Client, Server};
+use super::server::{Client, Server, Statement};
 use super::target::{TableName, for_lookup, quoted};
 use super::values::Conversion;
 use super::{LOOKUP_KEY, TABLE_NAME};
@@ -14,8 +14,8 @@ use highwater_connector::{Lookup, Table};
 use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
+use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Row, Statement};
 
 /// Maximum number of keys that one query looks up.
 const KEYS_MAX: usize = 500;

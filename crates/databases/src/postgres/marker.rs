@@ -1,5 +1,7 @@
 //! The statements for the marker rows of shards. A marker names its owner's connection by the process id of the backend.
+//! Behind a pool that changes with each transaction, so such an owner is known by its `application_name`.
 
+use super::pool::APPLICATION_PATTERN;
 use super::server::{Client, has_code};
 use crate::database::connection::{IDLE_TIMEOUT_S, LOCK_TIMEOUT_S, MARKER_COLUMNS, MarkerRow, PROGRESS};
 use highwater_core::error::{ErrorKind, Result};
@@ -31,26 +33,27 @@ pub(super) fn claim(client: &Client, progress: &str, rows: &str) -> Result<Optio
         "INSERT INTO {progress} AS marker {rows} ON CONFLICT (pipeline, incarnation, sink, shard) \
          DO UPDATE SET owner = marker.owner + 1, backend = excluded.backend, changed = now() RETURNING {MARKER_COLUMNS}"
     );
-    client.run(&format!("SET lock_timeout TO '{LOCK_TIMEOUT_S}s'"))?;
+    client.set(&format!("SET lock_timeout TO '{LOCK_TIMEOUT_S}s'"))?;
     let rows = match query(client, &claim) {
         Err(error) if has_code(&error, &SqlState::LOCK_NOT_AVAILABLE) => None,
         rows => Some(rows?),
     };
     // The search for a predecessor reads the same table. If all of that is locked, it has to wait like any other statement.
-    client.run("RESET lock_timeout")?;
+    client.reset("lock_timeout")?;
     Ok(rows)
 }
 
 /// Limits the time for which the connection can stall with locked markers.
 pub(super) fn limit_idle_time(client: &Client) -> Result<()> {
-    client.run(&format!("SET idle_in_transaction_session_timeout TO '{IDLE_TIMEOUT_S}s'"))
+    client.set(&format!("SET idle_in_transaction_session_timeout TO '{IDLE_TIMEOUT_S}s'"))
 }
 
 pub(super) fn end_predecessors(client: &Client, progress: &str, condition: &str) -> Result<bool> {
     // a row that is being changed names the transaction that does it, and that transaction holds a lock on itself
     let end = format!(
         "SELECT pg_terminate_backend(held.pid) FROM {progress} AS marker \
-         JOIN pg_locks AS held ON held.transactionid = marker.xmax AND held.granted AND held.pid = marker.backend \
+         JOIN pg_locks AS held ON held.transactionid = marker.xmax AND held.granted AND (held.pid = marker.backend \
+           OR held.pid IN (SELECT pid FROM pg_stat_activity WHERE application_name ~ '{APPLICATION_PATTERN}')) \
          WHERE {condition} GROUP BY held.pid"
     );
     let ended = client.query(end.as_str(), &[]).map_err(|error| match error.kind() {

@@ -9,6 +9,7 @@ use super::facts::Facts;
 use super::nesting::check_not_nested;
 use super::server::Client;
 use super::slot::{Slot, log_end};
+use super::synchronous::expect_named_standbys;
 use super::writers::WriterGuard;
 use crate::cdc::Splits;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
@@ -137,6 +138,7 @@ impl Monitor<'_> {
         if end == older {
             return Ok(());
         }
+        expect_named_standbys(client)?;
         let relations = Vec::from_iter(tables.iter().map(|table| table.relation));
         let stamps = read_stamps(client, &relations)?;
         let changed = Vec::from_iter(tables.iter().zip(&stamps).filter(|(table, stamp)| table.needs_guard(stamp)));

@@ -21,7 +21,7 @@ const MICROS: i64 = 946_684_800_000_000;
 /// `unnest($1::bigint[], …) AS r(c0, …)` for `columns` of the table. If it is `numbered`, `r.n` counts its rows from 1.
 pub(super) fn unnest(mapping: &Mapping, columns: &[usize], numbered: bool) -> String {
     let array = |(place, column): (usize, &usize)| {
-        format!("${}::{}", place + 1, array_type(mapping.schema.field(*column).data_type()))
+        format!("${}::{}", place + 1, array_type(mapping.schema.field(*column).data_type()).0)
     };
     let arrays = columns.iter().enumerate().map(array).collect::<Vec<_>>().join(", ");
     let names = columns.iter().map(|column| format!("c{column}")).collect::<Vec<_>>().join(", ");
@@ -61,21 +61,21 @@ pub(super) fn equals(mapping: &Mapping) -> String {
     mapping.key.iter().map(same).collect::<Vec<_>>().join(" AND ")
 }
 
-/// The type of the array that has the values of a column of `data_type`, after [`Values::new`].
-fn array_type(data_type: &DataType) -> &'static str {
+/// The type of the array that has the values of a column of `data_type`, after [`Values::new`], in SQL and for the driver.
+fn array_type(data_type: &DataType) -> (&'static str, Type) {
     match data_type {
-        DataType::Boolean => "boolean[]",
-        DataType::Int8 | DataType::Int16 | DataType::UInt8 => "smallint[]",
-        DataType::Int32 | DataType::UInt16 => "integer[]",
-        DataType::Int64 | DataType::UInt32 => "bigint[]",
-        DataType::Float32 => "real[]",
-        DataType::Float64 => "double precision[]",
-        DataType::Binary => "bytea[]",
-        DataType::Date32 => "date[]",
-        DataType::Time64(_) => "time[]",
-        DataType::Timestamp(_, None) => "timestamp[]",
-        DataType::Timestamp(_, Some(_)) => "timestamptz[]",
-        _ => "text[]",
+        DataType::Boolean => ("boolean[]", Type::BOOL_ARRAY),
+        DataType::Int8 | DataType::Int16 | DataType::UInt8 => ("smallint[]", Type::INT2_ARRAY),
+        DataType::Int32 | DataType::UInt16 => ("integer[]", Type::INT4_ARRAY),
+        DataType::Int64 | DataType::UInt32 => ("bigint[]", Type::INT8_ARRAY),
+        DataType::Float32 => ("real[]", Type::FLOAT4_ARRAY),
+        DataType::Float64 => ("double precision[]", Type::FLOAT8_ARRAY),
+        DataType::Binary => ("bytea[]", Type::BYTEA_ARRAY),
+        DataType::Date32 => ("date[]", Type::DATE_ARRAY),
+        DataType::Time64(_) => ("time[]", Type::TIME_ARRAY),
+        DataType::Timestamp(_, None) => ("timestamp[]", Type::TIMESTAMP_ARRAY),
+        DataType::Timestamp(_, Some(_)) => ("timestamptz[]", Type::TIMESTAMPTZ_ARRAY),
+        _ => ("text[]", Type::TEXT_ARRAY),
     }
 }
 
@@ -109,8 +109,14 @@ impl ToSql for Values {
         array: &Type,
         out: &mut BytesMut,
     ) -> std::result::Result<IsNull, Box<dyn std::error::Error + Sync + Send>> {
-        let Kind::Array(element) = array.kind() else { return Err(format!("{array} is no array").into()) };
         let column = &self.0;
+        // Times with and without a zone have the same bytes.
+        let is_time = matches!(column.data_type(), DataType::Timestamp(..))
+            && [Type::TIMESTAMP_ARRAY, Type::TIMESTAMPTZ_ARRAY].contains(array);
+        let element = match array.kind() {
+            Kind::Array(element) if is_time || *array == array_type(column.data_type()).1 => element,
+            _ => return Err(format!("{array} is no array of {}", column.data_type()).into()),
+        };
         // one dimension, whose index begins with 1
         out.put_i32(1);
         out.put_i32(i32::from(column.null_count() > 0));

@@ -3,6 +3,7 @@
 use super::catalog::{Relation, SourceTable};
 use super::publication;
 use super::server::{Client, Server};
+use super::synchronous::expect_named_standbys;
 use super::target::{RIGHTS, TableName, UNIQUE, check_rights, describe, for_sink, progress_table, quoted};
 use crate::database::connection::Definition;
 use highwater_connector::Delivery;
@@ -138,6 +139,7 @@ fn try_source(table: &SourceTable, snapshot: bool, changes: bool, probe: &mut Pr
 
     probe.require("have its changes in the log", relation.check_logged(&client, &table.layout));
     probe.require("connect for replication", relation.connect_replication("highwater check"));
+    probe.require("not count as a synchronous standby", expect_named_standbys(&client));
     probe.recommend("have a free replication slot", check_free_slot(&client));
     probe.require("publish it", check_publication(&client, table, &relation));
 }

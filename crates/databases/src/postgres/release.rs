@@ -3,7 +3,7 @@
 //! | stays | because |
 //! |---|---|
 //! | a slot that the user has named, with its publication | it may be meant for another pipeline |
-//! | a slot that is ahead of the pipeline's position | a pipeline that began from a savepoint has taken it over |
+//! | a slot that is ahead of the pipeline's position | the pipeline has moved to another store, and has taken it along |
 //! | a publication that the user has named or made | it is not Highwater's |
 //! | the shared publication, while a slot may depend on it | the server does not know which slot reads which publication |
 

@@ -12,6 +12,7 @@ use super::release::drop_replaced;
 use super::server::Client;
 use super::slot::{Slot, log_end};
 use super::stream::Stream;
+use super::synchronous::expect_named_standbys;
 use super::target::quoted;
 use super::timeline::{self, Forks};
 use super::wire::{Fields, Wire, timeout_error};
@@ -24,7 +25,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
-use tracing::warn;
 
 /// Interval between status updates, without which the server ends the connection.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
@@ -95,7 +95,7 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
     let (is_owned, is_named) = (first.owned, first.is_named());
     let is_confirmed = (is_owned && access::may_acknowledge()) || first.is_temporary();
     slot.check(offset)?;
-    warn_if_synchronous(&client)?;
+    expect_named_standbys(&client)?;
     if *takes_over {
         slot.await_free(Some(&application), feeds.splits.clock.as_ref())?;
     }
@@ -116,7 +116,8 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
         // the server cannot decode the log from a time without the publication
         let is_subscribed = stream.from <= offset;
         let decoder = Decoder::new(&client, relation, &table.layout, overlap);
-        tables.push(Table { stream, relation, decoder, is_subscribed, has_begun: false });
+        let former = stream.former_at(offset).cloned();
+        tables.push(Table { stream, relation, decoder, is_subscribed, former, has_begun: false });
         watched.push(Watched {
             definition: table,
             relation,
@@ -131,7 +132,7 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
         slot.enable_failover(&mut wire)?;
     }
     let subscribed = tables.iter().filter(|table| table.is_subscribed);
-    let publications: BTreeSet<String> = subscribed.map(|table| quoted(&table.relation.publication)).collect();
+    let publications: BTreeSet<String> = subscribed.map(|table| quoted(table.publication())).collect();
     wire.run(&format!(
         "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
         quoted(&name),
@@ -185,19 +186,6 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
     result
 }
 
-/// Warns if the server takes any replication connection for a synchronous standby. A connection has no way to decline that.
-fn warn_if_synchronous(client: &Client) -> Result<()> {
-    let names = client.query("SELECT current_setting('synchronous_standby_names')", &[])?;
-    if names.iter().any(|row| row.get::<_, &str>(0).contains('*')) {
-        warn!(
-            "synchronous_standby_names of {} has a *, so this pipeline counts as a synchronous standby: commits may wait for its \
-             checkpoints, and return although no real standby has them. Name the standbys in that setting",
-            client.place()
-        );
-    }
-    Ok(())
-}
-
 impl Member {
     /// The table's guard, unless the facts no longer hold. A preview has none, since it changes nothing.
     fn check(&mut self, client: &Client, relation: &Relation) -> Result<Option<WriterGuard>> {
@@ -220,8 +208,21 @@ struct Table<'a> {
     decoder: Decoder<'a>,
     /// True if the connection has asked for its publication.
     is_subscribed: bool,
+    /// Set if the connection has asked for [the original's publication](Stream::former) instead.
+    former: Option<(String, u64)>,
     /// True if its decoder has got the beginning of the open transaction.
     has_begun: bool,
+}
+
+impl Table<'_> {
+    fn publication(&self) -> &str {
+        self.former.as_ref().map_or(&self.relation.publication, |(publication, _)| publication)
+    }
+
+    /// The offset from which it needs a publication that the connection has not asked for.
+    fn next_subscription(&self) -> Option<u64> {
+        if self.is_subscribed { self.former.as_ref().map(|(_, switch)| *switch) } else { Some(self.stream.from) }
+    }
 }
 
 /// The indexes of the subscribed tables that messages concern. The other tables do not see a transaction at all.
@@ -283,8 +284,7 @@ struct Session<'a, 'facts> {
 impl Session<'_, '_> {
     fn read(&mut self, feeds: &mut Feeds, monitor: &Monitor) -> Result<Leave> {
         let (backlog_end, mut idle) = (log_end(self.slot.client)?, Duration::ZERO);
-        let waiting = self.tables.iter().filter(|table| !table.is_subscribed);
-        let next_subscription = waiting.map(|table| table.stream.from).min();
+        let next_subscription = self.tables.iter().filter_map(Table::next_subscription).min();
         let is_bounded = self.tables.iter().any(|table| table.stream.until.is_some());
         while !self.splits.are_closed() {
             if self.splits.has_newcomers() {
@@ -327,7 +327,7 @@ impl Session<'_, '_> {
         for (table, feed) in self.tables.iter_mut().zip(feeds.iter_mut()) {
             table.decoder.end_overlap(self.received);
             if table.is_subscribed && feed.is_read() {
-                feed.advance(self.received);
+                feed.advance(self.received.min(table.next_subscription().unwrap_or(u64::MAX)));
             }
         }
     }

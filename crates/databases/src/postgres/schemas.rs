@@ -76,7 +76,7 @@ struct Listed {
 /// The catalog of the database that `options` name.
 pub(super) fn open(options: &Options, context: &Context) -> Result<Arc<dyn Catalog>> {
     Ok(Arc::new(PostgresCatalog {
-        server: Server::read(options)?,
+        server: Server::read_for_source(options)?,
         publication: options.text(&PUBLICATION_NAME).unwrap_or_default().to_owned(),
         retracts: options.choice(&CHANGES)? == "all",
         clock: Arc::clone(&context.clock),

@@ -1,11 +1,15 @@
 //! Connections to a server: its address, encryption, time limits, and what its errors mean for the caller.
 
+use super::handshake::{self, Handshake};
 use super::jdbc::JdbcParameters;
+use super::pool::{self, Transactions};
+use super::security::{self, Parameters, Security};
 use super::{PASSWORD, URL, USERNAME};
 use crate::database::connection::CANCEL_TIMEOUT;
 use crate::database::login::{self, TokenLogin};
-use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
+use crate::database::tls::Mode;
 use form_urlencoded::{Serializer, parse};
+use futures_util::future::{join_all, join3};
 use highwater_connector::certificates::is_about_certificate;
 use highwater_connector::probe::Probe;
 use highwater_connector::{OptionSpec, Options, Secret};
@@ -13,8 +17,6 @@ use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
-use native_tls::{Certificate, Identity, TlsConnector};
-use postgres_native_tls::MakeTlsConnector;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::future::Future;
@@ -24,10 +26,10 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::Host;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Config, Row, Statement};
+use tokio_postgres::{Config, Row, SimpleQueryMessage};
 
 /// Maximum time until a host has accepted a connection and its password.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,6 +58,8 @@ pub(super) struct Server {
     username: Option<String>,
     password: Option<Secret>,
     login: Option<TokenLogin>,
+    /// True if its connections cannot do with the changing sessions of a [pool].
+    needs_session: bool,
 }
 
 impl Server {
@@ -74,19 +78,29 @@ impl Server {
             }
         }
         let login = TokenLogin::read(options, || url.reveal().unwrap_or_default())?;
-        let server =
-            Server { url, username: options.text(&USERNAME).map(str::to_owned), password: written(&PASSWORD), login };
+        let server = Server {
+            url,
+            username: options.text(&USERNAME).map(str::to_owned),
+            password: written(&PASSWORD),
+            login,
+            needs_session: false,
+        };
         if server.login.is_some() && !server.url.is_reference() {
             server.address()?.host_for_token().map_err(|error| options.value_error(&URL, error))?;
         }
         Ok(server)
     }
 
+    /// As [`Server::read`], for snapshots and changes.
+    pub(super) fn read_for_source(options: &Options) -> Result<Self> {
+        Ok(Server { needs_session: true, ..Server::read(options)? })
+    }
+
     /// The server at `location`, as [`Address::location`] writes it, for a role without a password. Nothing else is taken
     /// from the text, so that one from a checkpoint store cannot refer to a secret or a file.
     pub(super) fn at_location(location: &str, username: Option<String>) -> Result<Self> {
         let url = Secret::new(Address::parse(location)?.location());
-        Ok(Server { url, username, password: None, login: None })
+        Ok(Server { url, username, password: None, login: None, needs_session: false })
     }
 
     /// Connects. `subject` names the table in messages.
@@ -96,7 +110,7 @@ impl Server {
     pub(super) fn connect(&self, subject: &str) -> Result<Client> {
         let address = self.address()?;
         let place = format!("{subject} at {}", address.display());
-        Client::connect(&address, place.clone()).map_err(|error| error.within(place))
+        Client::connect(&address, &place, self.needs_session).map_err(|error| error.within(place))
     }
 
     /// The address with role and password.
@@ -143,8 +157,7 @@ impl Server {
 /// An address, with the parameters that are not the library's own.
 pub(super) struct Address {
     pub(super) config: Config,
-    /// `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
-    tls: Tls,
+    pub(super) security: Security,
     login: Option<TokenLogin>,
 }
 
@@ -159,18 +172,13 @@ impl Address {
             }));
         }
         let (base, query) = bare.split_once('?').unwrap_or((bare, ""));
-        let (mut mode, mut authority, mut certificate, mut key) = (None, None, None, None);
+        let mut parameters = Parameters::default();
         let mut others = Vec::new();
         let mut jdbc = JdbcParameters::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let Some((name, value)) = parse(pair.as_bytes()).next() else { continue };
-            match &*name {
-                "sslmode" => mode = Some(value.into_owned()),
-                "sslrootcert" => authority = Some(value.into_owned()),
-                "sslcert" => certificate = Some(value.into_owned()),
-                "sslkey" => key = Some(value.into_owned()),
-                _ if jdbc.read(&name, &value)? => {}
-                _ => others.push(pair.to_owned()),
+            if !parameters.read(&name, &value) && !jdbc.read(&name, &value)? {
+                others.push(pair.to_owned());
             }
         }
         others.extend(jdbc.target_session_attrs.map(|kind| format!("target_session_attrs={kind}")));
@@ -183,23 +191,12 @@ impl Address {
             let path = path.replace('\\', "\\\\").replace(' ', "\\ ");
             config.options(format!("{} -c search_path={path}", config.get_options().unwrap_or_default()));
         }
-        let mode = mode.or(jdbc.sslmode().map(str::to_owned));
-        // libpq's `allow` differs from `prefer` only in what it tries first
-        let mode =
-            mode.filter(|name| name != "allow").map(|name| Mode::parse("sslmode", &name, Mode::LIBPQ)).transpose()?;
-        config.ssl_mode(match mode {
-            Some(Mode::Disable) => SslMode::Disable,
-            None | Some(Mode::Prefer) => SslMode::Prefer,
-            Some(Mode::Require | Mode::VerifyCa | Mode::VerifyFull) => SslMode::Require,
-        });
-        if certificate.is_some() != key.is_some() {
-            return Err(Error::invalid("sslcert and sslkey belong together: one of them is missing"));
-        }
+        let security = Security::new(parameters, &jdbc, &mut config)?;
         config.keepalives_idle(KEEPALIVE).tcp_user_timeout(KEEPALIVE);
         if config.get_application_name().is_none() {
             config.application_name(jdbc.application_name.as_deref().unwrap_or("highwater"));
         }
-        Ok(Address { config, tls: Tls { mode, authorities: authority, identity: certificate.zip(key) }, login: None })
+        Ok(Address { config, security, login: None })
     }
 
     /// The settings of a new connection. An address may be kept for hours, so a token is made only now.
@@ -216,7 +213,7 @@ impl Address {
         let [Host::Tcp(host)] = self.config.get_hosts() else {
             return Err(Error::invalid("a login with a token needs one host").help("name the endpoint of the cluster"));
         };
-        if !self.is_verified() {
+        if self.security.mode() < Mode::VerifyCa {
             return Err(login::unverified("sslmode=verify-full and sslrootcert"));
         }
         Ok((host, self.config.get_ports().first().copied().unwrap_or(5432)))
@@ -230,48 +227,9 @@ impl Address {
         }
     }
 
-    fn is_verified(&self) -> bool {
-        self.tls.mode >= Some(Mode::VerifyCa)
-            || (self.tls.mode == Some(Mode::Require) && self.tls.authorities.is_some())
-    }
-
-    /// The client's side of encryption. As in libpq a certificate is checked only in the verifying modes, or if there
-    /// is an authority to check it by.
-    pub(super) fn tls(&self) -> Result<TlsConnector> {
-        // Building a connector reads the system's authorities, needed or not, which takes longer than to connect. One that depends on
-        // no file is the same for all connections.
-        static UNVERIFIED: OnceLock<TlsConnector> = OnceLock::new();
-        let Tls { mode, authorities, identity } = &self.tls;
-        if authorities.is_some() || identity.is_some() || *mode >= Some(Mode::VerifyCa) {
-            return self.build_tls();
-        }
-        match UNVERIFIED.get() {
-            Some(connector) => Ok(connector.clone()),
-            None => self.build_tls().map(|connector| UNVERIFIED.get_or_init(|| connector).clone()),
-        }
-    }
-
-    fn build_tls(&self) -> Result<TlsConnector> {
-        let mut builder = TlsConnector::builder();
-        let Tls { mode, authorities, identity } = &self.tls;
-        let mode = mode.unwrap_or(Mode::Prefer);
-        let verified = self.is_verified();
-        builder.danger_accept_invalid_certs(!verified).disable_built_in_roots(!verified);
-        builder.danger_accept_invalid_hostnames(mode != Mode::VerifyFull);
-        if let Some(path) = authorities.as_deref().filter(|path| *path != "system") {
-            for authority in Certificate::stack_from_pem(&read_pem(path)?).map_err(|error| unusable_pem(path, error))? {
-                builder.add_root_certificate(authority);
-            }
-            builder.disable_built_in_roots(true);
-        }
-        if let Some((certificate, key)) = identity {
-            let identity = Identity::from_pkcs8(&read_pem(certificate)?, &read_pem(key)?).map_err(|error| {
-                unusable_pem(key, error)
-                    .help("the key must be in PKCS #8: `openssl pkcs8 -topk8 -nocrypt -in old.key` converts one")
-            })?;
-            builder.identity(identity);
-        }
-        builder.build().map_err(|error| Error::invalid(format!("TLS: {error}")).external())
+    /// True if there is a password, and the server may not have it in clear text.
+    pub(super) fn guards_password(&self) -> bool {
+        self.config.get_password().is_some() && !self.security.allows_clear_text
     }
 
     /// A URL with the hosts, the ports and the database, and nothing else.
@@ -322,10 +280,23 @@ pub(super) struct Client {
     place: String,
     /// Maximum time that a statement may take.
     timeout: Duration,
-    /// Set if a statement is cancelled after that time, which takes another connection.
-    cancel_tls: Option<MakeTlsConnector>,
+    /// True if a statement is cancelled after that time, which takes another connection.
+    cancels: bool,
+    handshake: Handshake,
+    /// Set if it goes through a [pool].
+    transactions: Option<Mutex<Transactions>>,
+    /// An expression for the process id of its session. A database that is only compatible may have none.
+    session: Option<String>,
     /// The statements by their texts, once the connection has been used for [many tables](Client::map).
     prepared: OnceLock<Mutex<HashMap<String, Statement>>>,
+}
+
+/// A statement that is run repeatedly.
+#[derive(Clone)]
+pub(super) enum Statement {
+    Prepared(tokio_postgres::Statement),
+    /// Behind a [pool] it is sent each time.
+    Text(Arc<str>),
 }
 
 /// A statement, or its text.
@@ -360,20 +331,22 @@ impl Query for String {
 }
 
 impl Client {
-    fn connect(address: &Address, place: String) -> Result<Self> {
-        let tls = MakeTlsConnector::new(address.tls()?);
-        let runtime = local_runtime()?;
-        let limit = CONNECT_TIMEOUT * u32::try_from(address.config.get_hosts().len()).unwrap_or(1);
-        let config = address.for_connection()?;
-        let connected = runtime.block_on(async { timeout(limit, config.connect(tls)).await });
-        let (client, connection) = match connected {
-            Ok(connected) => connected.map_err(|error| address.advise(error_of(error)))?,
-            Err(_) => return Err(Error::unavailable(format!("no answer within {} s", limit.as_secs()))),
+    fn connect(address: &Address, place: &str, needs_session: bool) -> Result<Self> {
+        let mut client = Client::log_in(address, place)?;
+        let pid = match client.value("SELECT pg_backend_pid()") {
+            Err(error) if error.kind() == ErrorKind::Invalid => None,
+            pid => pid?,
         };
-        // a connection error is returned by the pending call
-        runtime.spawn(async move { drop(connection.await) });
-        let client =
-            Client { client, runtime, place, timeout: RESPONSE_TIMEOUT, cancel_tls: None, prepared: OnceLock::new() };
+        let announced = client.runtime.block_on(handshake::announced_pid(client.client.cancel_token()));
+        let is_proxied = pid.as_ref().is_some_and(|pid| pid.parse().ok() != announced);
+        client.session = pid;
+        if is_proxied && needs_session {
+            pool::expect_own_session(&client, address, || Client::log_in(address, place))?;
+        } else if is_proxied {
+            client.use_pool(address)?;
+            return Ok(client);
+        }
+
         // An acknowledged commit must outlive a crash of the server. Compiling a query of the catalog for many tables would take far longer
         // than running it.
         client.run(&format!(
@@ -381,6 +354,53 @@ impl Client {
              SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'"
         ))?;
         Ok(client)
+    }
+
+    /// A connection without settings.
+    fn log_in(address: &Address, place: &str) -> Result<Self> {
+        let mut config = address.for_connection()?.into_owned();
+        let handshake = Handshake::new(address, &mut config)?;
+        let runtime = local_runtime()?;
+        let limit = CONNECT_TIMEOUT * u32::try_from(address.config.get_hosts().len()).unwrap_or(1);
+        let connected = runtime.block_on(async { timeout(limit, config.connect(handshake.clone())).await });
+        let (client, connection) = match connected {
+            Ok(connected) => connected.map_err(|error| address.advise(error_of(error)))?,
+            Err(_) => return Err(Error::unavailable(format!("no answer within {} s", limit.as_secs()))),
+        };
+        // a connection error is returned by the pending call
+        runtime.spawn(async move { drop(connection.await) });
+        Ok(Client {
+            client,
+            runtime,
+            place: place.to_owned(),
+            timeout: RESPONSE_TIMEOUT,
+            cancels: false,
+            handshake,
+            transactions: None,
+            session: None,
+            prepared: OnceLock::new(),
+        })
+    }
+
+    /// Gives each transaction the settings that a direct connection gives its session.
+    fn use_pool(&mut self, address: &Address) -> Result<()> {
+        let application = pool::application_name(address.config.get_application_name().unwrap_or_default());
+        let mut transactions = Transactions::default();
+        transactions.set(&format!("{TEXT_SETTINGS}; SET application_name TO '{application}'"));
+        for (name, unwanted, wanted) in [("jit", "on", "off"), ("synchronous_commit", "off", "on")] {
+            if self.value(&format!("SELECT current_setting('{name}', true)"))?.as_deref() == Some(unwanted) {
+                transactions.set(&format!("SET {name} TO {wanted}"));
+            }
+        }
+        self.transactions = Some(Mutex::new(transactions));
+        self.session =
+            Some(format!("(SELECT pid FROM pg_stat_activity WHERE application_name = '{application}' LIMIT 1)"));
+        Ok(())
+    }
+
+    /// An expression for the process id of its session, for the queries of another connection.
+    pub(super) fn session(&self) -> Option<String> {
+        self.session.clone()
     }
 
     /// Table, host and database, for messages.
@@ -394,10 +414,9 @@ impl Client {
     }
 
     /// Has statements cancelled after `timeout`. One that is only abandoned runs on in the server, and keeps its locks.
-    pub(super) fn cancel_after(&mut self, timeout: Duration, address: &Address) -> Result<()> {
+    pub(super) fn cancel_after(&mut self, timeout: Duration) {
         self.timeout = timeout;
-        self.cancel_tls = Some(MakeTlsConnector::new(address.tls()?));
-        Ok(())
+        self.cancels = true;
     }
 
     fn wait<T>(&self, response: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
@@ -406,9 +425,11 @@ impl Client {
             return response.map_err(error_of);
         }
         let silent = Error::unavailable(format!("no answer within {}", humantime::format_duration(self.timeout)));
-        let Some(tls) = self.cancel_tls.clone() else { return Err(silent) };
+        if !self.cancels {
+            return Err(silent);
+        }
         let cancelled = async {
-            self.client.cancel_token().cancel_query(tls).await.ok()?;
+            self.client.cancel_token().cancel_query(self.handshake.clone()).await.ok()?;
             response.await.err()
         };
         // A late success is a failure, too: the request may yet hit the next statement, or has ended a commit's wait for a standby.
@@ -418,27 +439,73 @@ impl Client {
         }
     }
 
-    /// Runs statements without parameters.
+    /// Runs `statements`, each of which is a SET. They hold for all later transactions, and reach no other client of a pool.
+    pub(super) fn set(&self, statements: &str) -> Result<()> {
+        let Some(transactions) = &self.transactions else { return self.run(statements) };
+        lock(transactions).set(statements);
+        Ok(())
+    }
+
+    /// Takes back what [`Client::set`] has done to the setting `name`.
+    pub(super) fn reset(&self, name: &str) -> Result<()> {
+        let Some(transactions) = &self.transactions else { return self.run(&format!("RESET {name}")) };
+        lock(transactions).reset(name);
+        Ok(())
+    }
+
+    /// Runs statements without parameters. They must leave nothing in the session: see [`Client::set`]. A transaction begins with the
+    /// first statement of a call, and ends with the last one of a call.
     pub(super) fn run(&self, statements: &str) -> Result<()> {
-        self.wait(self.client.batch_execute(statements))
+        self.value(statements).map(drop)
+    }
+
+    /// As [`Client::run`]. Returns the first value of the last row.
+    pub(super) fn value(&self, statements: &str) -> Result<Option<String>> {
+        let mut transactions = self.transactions.as_ref().map(lock);
+        let enclosed = transactions.as_mut().map(|transactions| transactions.enclose(statements));
+        let messages = self.wait(self.client.simple_query(enclosed.as_deref().unwrap_or(statements)))?;
+        let last = messages.iter().rev().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        });
+        Ok(last.and_then(|row| row.try_get(0).ok()?).map(str::to_owned))
+    }
+
+    async fn start_preparing(&self, text: &str) -> Result<Statement, tokio_postgres::Error> {
+        if self.transactions.is_some() {
+            return Ok(Statement::Text(text.into()));
+        }
+        self.client.prepare(text).await.map(Statement::Prepared)
     }
 
     pub(super) fn prepare(&self, statement: &str) -> Result<Statement> {
-        self.wait(self.client.prepare(statement))
+        self.wait(self.start_preparing(statement))
     }
 
     /// Prepares `statements` in one round trip.
     pub(super) fn prepare_all(&self, statements: &[&String]) -> Result<Vec<Statement>> {
-        let responses =
-            futures_util::future::join_all(statements.iter().map(|statement| self.client.prepare(statement)));
+        let responses = join_all(statements.iter().map(|statement| self.start_preparing(statement)));
         self.wait(async { responses.await.into_iter().collect() })
     }
 
-    /// Runs prepared statements with their parameters in order, and in one round trip. Returns the first error.
+    async fn start_query(
+        &self,
+        statement: &Statement,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, tokio_postgres::Error> {
+        match statement {
+            Statement::Prepared(statement) => self.client.query(statement, parameters).await,
+            Statement::Text(text) => {
+                self.client.query_typed(text, &Vec::from_iter(parameters.iter().copied().map(pool::with_type))).await
+            }
+        }
+    }
+
+    /// Runs statements with their parameters in order, and in one round trip of the open transaction. Returns the first error.
     pub(super) fn execute_all(&self, statements: &[(&Statement, Vec<impl ToSql + Sync>)]) -> Result<()> {
-        let responses =
-            statements.iter().map(|(statement, parameters)| self.client.execute_raw(*statement, parameters));
-        let responses = futures_util::future::join_all(responses);
+        let responses = join_all(statements.iter().map(|(statement, values)| async move {
+            self.start_query(statement, &Vec::from_iter(values.iter().map(|value| value as &(dyn ToSql + Sync)))).await
+        }));
         self.wait(async { responses.await.into_iter().try_for_each(|response| response.map(drop)) })
     }
 
@@ -448,13 +515,26 @@ impl Client {
         statement: &S,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>> {
-        self.wait(self.client.query(&statement.statement(self)?, parameters))
+        let statement = statement.statement(self)?;
+        let rows = self.start_query(&statement, parameters);
+        let transactions = self.transactions.as_ref().map(lock);
+        let Some(preamble) = transactions.as_ref().and_then(|transactions| transactions.preamble()) else {
+            return self.wait(rows);
+        };
+
+        // The three are sent at once, in this order. After an error, COMMIT rolls back.
+        let begin = format!("BEGIN; {preamble}");
+        self.wait(async {
+            let (begun, rows, ended) =
+                join3(self.client.batch_execute(&begin), rows, self.client.batch_execute("COMMIT")).await;
+            begun.and(rows).and_then(|rows| ended.map(|()| rows))
+        })
     }
 
     /// The results of `work` for all `items`, in their order. It runs for many at once, so that their requests on this connection do not wait for
     /// each other's round trips. It must not leave a transaction open.
     pub(super) fn map<T: Send, R: Send>(&self, items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
-        let threads = items.len().min(PIPELINE_DEPTH);
+        let threads = if self.transactions.is_some() { 1 } else { items.len().min(PIPELINE_DEPTH) };
         let waiting = Mutex::new(items.into_iter().enumerate());
         let results = Mutex::new(Vec::from_iter((0..lock(&waiting).len()).map(|_| None)));
         let next = || lock(&waiting).next();
@@ -488,6 +568,7 @@ impl Client {
 fn error_of(error: tokio_postgres::Error) -> Error {
     let converted = match error.as_db_error() {
         Some(refusal) => server_error(refusal.code(), refusal.message(), refusal.detail(), refusal.hint()),
+        None if handshake::is_clear_text_request(&error) => security::asks_for_clear_text(),
         None => {
             let reason = reason(&error);
             match advice_by_text(&reason) {
@@ -541,6 +622,11 @@ const EXTERNAL_CODES: &[SqlState] = &[
 
 /// Converts an error that the server has sent. Its kind follows from the class of its SQLSTATE.
 pub(super) fn server_error(code: &SqlState, message: &str, detail: Option<&str>, hint: Option<&str>) -> Error {
+    // PgBouncer has one code for all of its errors, most of which pass.
+    if *code == SqlState::PROTOCOL_VIOLATION && message.starts_with("unsupported startup parameter") {
+        return Error::invalid(format!("'url' names a connection pool, which refuses: {message}"))
+            .help(pool::DIRECT_HELP);
+    }
     let kind = match code.code().get(..2).unwrap_or_default() {
         // data exceptions, constraint violations, row limits, and errors of triggers and views
         "21" | "22" | "23" | "44" | "54" | "P0" => ErrorKind::Data,
@@ -584,7 +670,7 @@ mod tests {
         let check = |url: &str, expected: &str| {
             let found = match Address::parse(url) {
                 Ok(address) => {
-                    format!("{} {}", address.display(), Mode::LIBPQ[address.tls.mode.unwrap_or(Mode::Prefer) as usize])
+                    format!("{} {}", address.display(), Mode::LIBPQ[address.security.mode() as usize])
                 }
                 Err(error) => format!("error: {error}"),
             };
@@ -599,7 +685,28 @@ mod tests {
         check("jdbc:mysql://db/shop", "error: it is not a PostgreSQL URL");
         check("postgres://db/shop?sslmode=on", "error: there is no sslmode 'on'");
         check("postgres://db/shop?sslcert=a.pem", "error: sslcert and sslkey belong together: one of them is missing");
+        check("postgres://db/shop?sslrootcert=ca.pem", "db:5432/shop verify-ca");
+        check("postgres://db/shop?sslmode=prefer&sslrootcert=ca.pem", "db:5432/shop verify-ca");
+        check("postgres://db/shop?sslrootcert=system", "db:5432/shop verify-full");
         check("postgres://db/shop?colour=red", "error: invalid connection string: unknown option `colour`");
+    }
+
+    #[test]
+    fn only_a_server_that_is_known_may_have_the_password_in_clear_text() {
+        for (url, is_guarded) in [
+            ("postgres://db/shop?", true),
+            ("postgres://db/shop?sslmode=require", true),
+            ("postgres://db/shop?sslmode=disable", true),
+            ("postgres://localhost/shop?", true),
+            ("postgres://localhost,db/shop?sslmode=disable", true),
+            ("postgres://localhost/shop?sslmode=disable&hostaddr=192.0.2.1", true),
+            ("postgres://localhost/shop?sslmode=disable", false),
+            ("postgres://%2Frun%2Fpostgresql/shop?", false),
+            ("postgres://db/shop?sslrootcert=ca.pem", false),
+            ("postgres://db/shop?require_auth=password", false),
+        ] {
+            assert_eq!(Address::parse(&format!("{url}&password=p")).unwrap().guards_password(), is_guarded, "{url}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The statements that write a table: `DELETE … USING unnest(…)` and `INSERT … SELECT … FROM unnest(…) ON CONFLICT … DO UPDATE`.
 
 use super::parameters::{Values, converted, equals, unnest};
-use super::server::{Client, Server, has_code};
+use super::server::{Client, Server, Statement, has_code};
 use super::target::{
     COLUMNS, COMMENT, NOTICES_DELETIONS, RIGHTS, TableName, UNIQUE, check_rights, for_sink, progress_table, quoted,
     read_description,
@@ -18,8 +18,8 @@ use highwater_core::error::{Error, Result};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Row, Statement};
 
 /// The sink that `table` describes. The server is not contacted yet.
 pub(super) fn new(table: &Table) -> Result<TableSink> {
@@ -34,9 +34,9 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let connect = move || {
         let address = server.address()?;
         let mut client = server.connect(&name.display())?;
-        client.cancel_after(STATEMENT_TIMEOUT, &address)?;
+        client.cancel_after(STATEMENT_TIMEOUT);
         marker::limit_idle_time(&client)?;
-        let activity = Activity::new(locks::session(&client));
+        let activity = Activity::new(client.session());
         Ok(Box::new(SinkConnection {
             client,
             activity,
@@ -70,7 +70,7 @@ impl Inspector for TableInspector {
         let TableInspector { server, name } = self;
         let client = server.connect(&name.display())?;
         // a policy that hides rows is then an error
-        client.run("SET row_security TO off")?;
+        client.set("SET row_security TO off")?;
         match client.query(format!("SELECT FROM {} LIMIT 1", name.sql()).as_str(), &[]) {
             Err(error) if has_code(&error, &SqlState::UNDEFINED_TABLE) => Ok(false),
             rows => Ok(!rows.map_err(|error| error.within(client.place()))?.is_empty()),

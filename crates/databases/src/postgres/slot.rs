@@ -116,6 +116,19 @@ impl Slot<'_> {
         Ok(offset)
     }
 
+    /// True if a connection is reading the slot.
+    pub(super) fn is_active(&self) -> Result<bool> {
+        Ok(self.state()?.is_some_and(|state| state.reader.is_some()))
+    }
+
+    /// Creates the slot at the position of `original`, which is left as it is.
+    pub(super) fn copy_from(&self, original: &Slot) -> Result<()> {
+        let query = "SELECT FROM pg_copy_logical_replication_slot($1::text::name, $2::text::name, false)";
+        self.client.query(query, &[&original.name, &self.name])?;
+        info!(slot = self.name, original = original.name, "created as a copy");
+        Ok(())
+    }
+
     /// Lets standbys keep a copy of the slot, which must be inactive. They can from PostgreSQL 17 on.
     pub(super) fn enable_failover(&self, wire: &mut Wire) -> Result<()> {
         let query = "SELECT FROM pg_replication_slots s \

@@ -8,6 +8,7 @@
 //! The snapshot has a slot of its own so that a run which follows a killed one takes a new snapshot without dropping anything. Without
 //! checkpoints the temporary slot is the only one. The tables of a database share both (`shared_slot`).
 
+mod clones;
 mod gaps;
 mod resumed;
 mod scan;
@@ -23,6 +24,7 @@ use super::server::{Client, Server};
 use super::slot::{self, Slot, log_end};
 use super::snapshot::{self, Connections, Scan};
 use super::stream::Stream;
+use super::synchronous::expect_named_standbys;
 use super::target::TableName;
 use super::wire::Wire;
 use super::writers::{WriterGuard, check_publishable};
@@ -122,7 +124,7 @@ impl PostgresSource {
             return Err(options.wrong(&SLOT_NAME, "the name of a slot has 1 to 63 lower-case letters, digits and _"));
         }
         let table = Arc::new(SourceTable {
-            server: Server::read(options)?,
+            server: Server::read_for_source(options)?,
             name: TableName::read(options, &TABLE_NAME)?,
             publication: options.text(&PUBLICATION_NAME).map(str::to_owned),
             layout: Layout::new(
@@ -246,6 +248,7 @@ impl PostgresSource {
             shared: None,
             reader,
             publication: None,
+            former: None,
             oid: relation.oid,
             from: 0,
             overlap: None,
@@ -340,6 +343,7 @@ fn begin_streams(
         Joining::No => None,
         Joining::AtStart(slot) | Joining::Later(slot) => Some(slot),
     };
+    expect_named_standbys(client)?;
     let temporary = slot::temporary_name();
     let new_stream = |(number, table): (usize, &NewTable)| {
         let name = if number == 0 { temporary.clone() } else { format!("{temporary}_{number}") };
@@ -574,18 +578,21 @@ impl Source for PostgresSource {
     ) -> Result<Vec<Result<Vec<SplitStart>>>> {
         let tables = Vec::from_iter(sources_of(tables)?.into_iter().zip(tables));
         let mut results = Vec::new();
+        let mut inherited = clones::InheritedSlots::default();
         for group in tables.chunk_by(|(one, _), (other, _)| one.table.server == other.table.server) {
             let first = &group[0].0.table;
             let client = first.server.connect_at_start(&first.name.display(), context.clock.as_ref())?;
             let forks = Mutex::default();
-            let resume = |(source, table): (&PostgresSource, &LogTable)| {
-                source.resume_splits(&client, &forks, table.starts(), accept_gap, context)
+            let starts = inherited.replace(&client, group, accept_gap, context)?;
+            let group = group.iter().map(|(source, _)| *source).zip(starts);
+            let resume = |(source, starts): (&PostgresSource, Result<Vec<SplitStart>>)| {
+                source.resume_splits(&client, &forks, starts?, accept_gap, context)
             };
             if accept_gap {
                 // each table may find the shared slot missing, and create it
-                results.extend(group.iter().copied().map(resume));
+                results.extend(group.map(resume));
             } else {
-                results.extend(client.map(group.to_vec(), resume));
+                results.extend(client.map(group.collect(), resume));
             }
         }
         Ok(results)

@@ -16,6 +16,8 @@ pub(super) struct Stream {
     pub reader: String,
     /// The publication that Highwater chose for a table without `publication.name`. If none, `highwater_TABLE_OID` is read.
     pub publication: Option<String>,
+    /// In a clone: the original's publication, which is read up to the offset from which the clone's own has all changes.
+    pub former: Option<(String, u64)>,
     pub oid: u32,
     /// The publication has all changes from here on, and the snapshot those before.
     pub from: u64,
@@ -36,6 +38,7 @@ impl Stream {
             slot,
             shared: field(split, "shared").ok(),
             publication: field(split, "publication").ok(),
+            former: field(split, "former").ok().zip(field(split, "switch").ok()),
             oid: field(split, "table")?,
             from: field(split, "from")?,
             overlap: field(split, "overlap").ok(),
@@ -46,14 +49,20 @@ impl Stream {
     }
 
     pub(super) fn name(&self) -> String {
-        let Stream { slot, shared, reader, publication, oid, from, overlap, until, owned, snapshot } = self;
+        let Stream { slot, shared, reader, publication, former, oid, from, overlap, until, owned, snapshot } = self;
         let mut name = format!("{CHANGES} slot={slot} table={oid} owned={owned} from={from}");
         name.extend(overlap.map(|overlap| format!(" overlap={overlap}")));
         name.extend(until.map(|until| format!(" until={until}")));
         name.extend((reader != slot).then(|| format!(" reader={reader}")));
         name.extend(publication.as_ref().map(|publication| format!(" publication={publication}")));
+        name.extend(former.as_ref().map(|(publication, switch)| format!(" former={publication} switch={switch}")));
         name.extend(shared.as_ref().map(|shared| format!(" shared={shared}")));
         format!("{name}{snapshot}")
+    }
+
+    /// The original's publication and its end, if a connection that begins at `offset` still needs it.
+    pub(super) fn former_at(&self, offset: u64) -> Option<&(String, u64)> {
+        self.former.as_ref().filter(|(_, switch)| offset < *switch)
     }
 
     /// The slot that is read.

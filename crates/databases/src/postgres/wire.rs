@@ -1,6 +1,8 @@
 //! A blocking connection that speaks PostgreSQL's protocol itself, for replication, which tokio-postgres does not have, and for
 //! snapshots, whose values must have the same text as those of changes.
 
+use super::pool::Transactions;
+use super::security::asks_for_clear_text;
 use super::server::{Address, CONNECT_TIMEOUT, KEEPALIVE, TEXT_SETTINGS, TLS_HELP, server_error};
 use bytes::{Buf, BytesMut};
 use highwater_connector::certificates::is_about_certificate;
@@ -18,7 +20,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{self, Host, SslMode, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 
-/// Timeout for the response to a command; longer than `lock_timeout` in [`SETTINGS`].
+/// Timeout for the response to a command; longer than [`LOCK_SETTING`].
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const READ_BYTES: usize = 128 << 10;
@@ -27,8 +29,11 @@ const READ_BYTES: usize = 128 << 10;
 const COALESCE_DELAY: Duration = Duration::from_millis(1);
 
 /// A snapshot may take long.
-const SETTINGS: &str = "\
-SET lock_timeout TO '50s'; SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN \
+const LOCK_SETTING: &str = "SET lock_timeout TO '50s'";
+
+/// The statements that lift the other time limits, as far as the server has them.
+const LIMITS: &str = "\
+SELECT string_agg('SET ' || name || ' TO 0', '; ') FROM pg_settings WHERE setting <> '0' AND name IN \
 ('statement_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')";
 
 /// The hash of the server's certificate, to which SCRAM binds the password; none without TLS.
@@ -79,19 +84,33 @@ pub(super) struct Wire {
     received: BytesMut,
     scratch: Vec<u8>,
     is_standby: bool,
+    /// The process id that the server has announced.
+    pid: u32,
+    /// Set if it goes through a [pool](super::pool).
+    transactions: Option<Transactions>,
+}
+
+/// What a connection is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Transactions that depend on nothing in their session.
+    Transactions,
+    Snapshots,
+    /// The server's process takes commands of replication, too.
+    Replication,
 }
 
 impl Wire {
-    /// Connects to the first host of `address` that fits; with `replication` to a process that takes commands of replication, too.
-    pub(super) fn connect(address: &Address, replication: bool) -> Result<Wire> {
+    /// Connects to the first host of `address` that fits.
+    pub(super) fn connect(address: &Address, purpose: Purpose) -> Result<Wire> {
         let mut connected = Err(Error::invalid("'url' names no host"));
         for number in 0..address.config.get_hosts().len() {
-            connected = connected.or_else(|_| Wire::connect_host(address, number, replication));
+            connected = connected.or_else(|_| Wire::connect_host(address, number, purpose));
         }
         connected
     }
 
-    fn connect_host(address: &Address, number: usize, replication: bool) -> Result<Wire> {
+    fn connect_host(address: &Address, number: usize, purpose: Purpose) -> Result<Wire> {
         let config = &*address.for_connection()?;
         let socket = dial(config, number).map_err(broken)?;
         let (stream, end_point) = encrypt(socket.try_clone().map_err(broken)?, address, &config.get_hosts()[number])?;
@@ -102,6 +121,8 @@ impl Wire {
             received: BytesMut::new(),
             scratch: vec![0; READ_BYTES],
             is_standby: false,
+            pid: 0,
+            transactions: None,
         };
         let parameters = [
             ("user", config.get_user()),
@@ -109,19 +130,20 @@ impl Wire {
             ("options", config.get_options()),
             ("application_name", config.get_application_name()),
             ("client_encoding", Some("UTF8")),
-            ("replication", replication.then_some("database")),
+            ("replication", (purpose == Purpose::Replication).then_some("database")),
         ];
         let parameters = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
         wire.send(|out| frontend::startup_message(parameters, out))?;
-        wire.authenticate(config, end_point).map_err(|error| address.advise(error))?;
+        wire.authenticate(config, end_point, address.guards_password()).map_err(|error| address.advise(error))?;
         wire.results::<0>()?;
-        // before PostgreSQL 14.2 a connection for replication takes one statement at a time
-        [TEXT_SETTINGS, SETTINGS]
-            .iter()
-            .flat_map(|settings| settings.split("; "))
-            .try_for_each(|statement| wire.run(statement))?;
-        let [read_only, in_recovery] =
-            wire.query("SELECT current_setting('transaction_read_only'), pg_is_in_recovery()")?;
+        let [read_only, in_recovery, pid, limits] = wire.query(&format!(
+            "SELECT current_setting('transaction_read_only'), pg_is_in_recovery(), pg_backend_pid(), ({LIMITS})"
+        ))?;
+        let is_pooled = purpose == Purpose::Transactions && pid != wire.pid.to_string();
+        wire.transactions = is_pooled.then(Transactions::default);
+        for settings in [TEXT_SETTINGS, LOCK_SETTING, &limits].into_iter().filter(|settings| !settings.is_empty()) {
+            wire.set(settings)?;
+        }
         wire.is_standby = in_recovery == "t";
         match (config.get_target_session_attrs(), read_only.as_str()) {
             (TargetSessionAttrs::ReadWrite, "on") | (TargetSessionAttrs::ReadOnly, "off") => {
@@ -131,12 +153,27 @@ impl Wire {
         }
     }
 
+    /// As [`Client::set`](super::server::Client::set).
+    pub(super) fn set(&mut self, statements: &str) -> Result<()> {
+        let Some(transactions) = &mut self.transactions else {
+            // before PostgreSQL 14.2 a connection for replication takes one statement at a time
+            return statements.split("; ").try_for_each(|statement| self.run(statement));
+        };
+        transactions.set(statements);
+        Ok(())
+    }
+
+    /// True if it goes through a [pool](super::pool).
+    pub(super) fn is_pooled(&self) -> bool {
+        self.transactions.is_some()
+    }
+
     /// True if the server was a standby when the connection began.
     pub(super) fn is_standby(&self) -> bool {
         self.is_standby
     }
 
-    fn authenticate(&mut self, config: &Config, end_point: EndPoint) -> Result<()> {
+    fn authenticate(&mut self, config: &Config, end_point: EndPoint, guards_password: bool) -> Result<()> {
         let (user, password) = (config.get_user().unwrap_or_default(), config.get_password().unwrap_or_default());
         let (method, data) = self.challenge()?;
         let offered =
@@ -147,6 +184,7 @@ impl Wire {
         }
         match (method, end_point) {
             (0, _) => return Ok(()),
+            (3, _) if guards_password => return Err(asks_for_clear_text()),
             (3, _) => self.send(|out| frontend::password_message(password, out))?,
             (5, _) => {
                 let hash = md5_hash(user.as_bytes(), password, Fields(&data).array()?);
@@ -186,7 +224,8 @@ impl Wire {
 
     /// Sends statements, and does not wait for their results.
     pub(super) fn start(&mut self, statements: &str) -> Result<()> {
-        self.send(|out| frontend::query(statements, out))
+        let enclosed = self.transactions.as_mut().map(|transactions| transactions.enclose(statements));
+        self.send(|out| frontend::query(enclosed.as_deref().unwrap_or(statements), out))
     }
 
     /// Sends a message of the replication protocol.
@@ -229,6 +268,7 @@ impl Wire {
         loop {
             match self.response()? {
                 (b'Z' | b'W', _) => return Ok(None),
+                (b'K', body) => self.pid = Fields(&body).u32()?,
                 (b'D', body) => {
                     return Ok(Some(Fields(&body).row()?.into_iter().map(|value| value.map(Vec::from)).collect()));
                 }
@@ -314,7 +354,7 @@ fn encrypt(mut socket: Socket, address: &Address, host: &Host) -> Result<(Box<dy
     socket.write_all(&request).and_then(|()| socket.read_exact(&mut response)).map_err(broken)?;
     match (&response, mode) {
         (b"S", _) => {
-            let stream = address.tls()?.connect(name, buffered(socket));
+            let stream = address.security.connector()?.connect(name, buffered(socket));
             let stream = stream.map_err(|error| match error {
                 HandshakeError::Failure(error) if is_about_certificate(&error) => {
                     Error::invalid(format!("TLS: {error}")).external().help(TLS_HELP)

@@ -64,6 +64,20 @@ pub fn owner_in_run(step: &SourceStep, local: &Local) -> Option<Owner> {
     Some(owner(&local.plan, &checkpoints.store, step))
 }
 
+/// The owner of what `step` reserves, if its `splits` name a reservation that is not among those `recorded` in `store`.
+pub(super) fn owner_of_inherited(
+    plan: &Plan,
+    store: &Store,
+    step: &SourceStep,
+    splits: &[SplitStart],
+    recorded: &[Reserved],
+) -> Result<Option<Owner>> {
+    let owner = owner(plan, store, step);
+    let named = step.source.reservations(&owner, splits).map_err(|error| within_table(error, step))?;
+    let is_own = |reservation: &Reservation| recorded.iter().any(|own| own.reservation.is_named_like(reservation));
+    Ok((!named.iter().all(is_own)).then_some(owner))
+}
+
 /// Records the reservations of a run that begins, and returns those that it does not use. `from_latest` is true if
 /// the run begins from the newest checkpoint of its store.
 pub fn record_reservations(

@@ -3,9 +3,11 @@
 //!
 //! This is no part of preparing a start, because a source may change its system to resume, as by making a lost replication slot again.
 
+use super::reservations::owner_of_inherited;
 use crate::context::local::Local;
 use highwater_checkpoint::gaps::Gaps;
 use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::reservations::Reserved;
 use highwater_checkpoint::store::Store;
 use highwater_connector::SplitStart;
 use highwater_connector::log::LogTable;
@@ -40,9 +42,11 @@ pub fn resume_sources(
     decision: &Decision,
 ) -> Result<Resumption> {
     let gaps = read_gaps(&local.plan, store, Some(manifest))?;
+    let recorded = decision.restores_savepoint.then(|| Reserved::read_all(store)).transpose()?;
     let mut resumption = Resumption::default();
     let mut by_connector: BTreeMap<Option<TypeId>, (Vec<usize>, Vec<LogTable>)> = BTreeMap::new();
-    for (_, SourceStep { table, source, .. }) in local.plan.sources() {
+    for (_, step) in local.plan.sources() {
+        let SourceStep { table, source, .. } = step;
         let Some(index) = manifest.sources.iter().position(|saved| saved.table == *table) else { continue };
         let open = manifest.sources[index].splits.iter().filter(|split| split.watermark != Watermark::END);
         let mut starts: Vec<SplitStart> = open.map(|split| split.start.clone()).collect();
@@ -56,7 +60,9 @@ pub fn resume_sources(
         }
         let (indexes, tables) = by_connector.entry(source.log().map(|log| log.source.type_id())).or_default();
         indexes.push(index);
-        tables.push(LogTable { name: table, source: source.as_ref(), owner: None, splits: Some(starts) });
+        let owner = recorded.as_ref().map(|recorded| owner_of_inherited(&local.plan, store, step, &starts, recorded));
+        let owner = owner.transpose()?.flatten();
+        tables.push(LogTable { name: table, source: source.as_ref(), owner, splits: Some(starts) });
     }
 
     // The tables of one connector are asked together, so that they can share a connection.

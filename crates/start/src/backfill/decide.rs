@@ -47,6 +47,7 @@ pub(crate) struct Requests<'a> {
     /// True if the keyed sinks whose rows are all in state get them once more.
     pub shows_keyed_sinks: bool,
     pub going_back: GoingBack<'a>,
+    pub restores_savepoint: bool,
 }
 
 impl Decision {
@@ -79,6 +80,9 @@ impl Decision {
             decider.refills = requests.refills.clone();
             decider.going_back = requests.going_back;
             decider.decide(requests.shows_keyed_sinks)?;
+            if requests.restores_savepoint {
+                decider.note_savepoint();
+            }
             let mut unfit = decider.tables_with_placeholders();
             unfit.extend(decider.states_with_stale_readers());
             if unfit.is_empty() {

@@ -47,6 +47,8 @@ pub struct Decision {
     pub snapshots: BTreeSet<String>,
     /// The tables that take one if their logs no longer reach back to the checkpoint.
     pub snapshots_after_gap: BTreeSet<String>,
+    /// True if the checkpoint is a savepoint, which may be another pipeline's.
+    pub restores_savepoint: bool,
     /// The savepoint that an undo has chosen.
     pub savepoint: Option<String>,
     /// The views and sinks that keep results of the definition that the start goes back from. Appended rows do not count.

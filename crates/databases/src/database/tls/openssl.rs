@@ -26,9 +26,9 @@ impl Tls {
         }
         let builder = SslConnector::builder(SslMethod::tls_client());
         let mut builder = builder.map_err(|error| Error::invalid(format!("TLS: {error}")).external())?;
-        match self.mode {
-            Some(Mode::Require) => builder.set_verify(SslVerifyMode::NONE),
-            Some(Mode::VerifyCa) => builder.set_verify_callback(SslVerifyMode::PEER, |is_valid, chain| {
+        match self.mode_or(Mode::VerifyFull) {
+            Mode::Require => builder.set_verify(SslVerifyMode::NONE),
+            Mode::VerifyCa => builder.set_verify_callback(SslVerifyMode::PEER, |is_valid, chain| {
                 is_valid || NAME_MISMATCH.contains(&chain.error().as_raw())
             }),
             _ => {}

@@ -127,7 +127,7 @@ impl PostgresSource {
     }
 
     /// Recreates a dropped publication, and moves `split` to the current LSN. The changes before that are skipped.
-    fn recreate_publication(
+    pub(super) fn recreate_publication(
         &self,
         client: &Client,
         stream: Stream,
@@ -162,7 +162,11 @@ fn start_of_publication(client: &Client, stream: &Stream, wire: &mut Wire) -> Re
     if stream.shared.is_none() {
         return Ok(from);
     }
-    // a new slot waits for the transactions that have begun without the publication
+    end_of_open_transactions(wire)
+}
+
+/// An offset after which no transaction commits that has begun without the publications that exist now. A new slot waits for those.
+pub(super) fn end_of_open_transactions(wire: &mut Wire) -> Result<u64> {
     let name = slot::temporary_name();
     let (from, _) = slot::create(wire, &name, "TEMPORARY LOGICAL pgoutput NOEXPORT_SNAPSHOT")?;
     wire.run(&format!("DROP_REPLICATION_SLOT {name}")).map(|()| from)

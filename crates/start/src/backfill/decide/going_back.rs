@@ -18,7 +18,7 @@ use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_core::error::Result;
 use highwater_core::time::format_micros;
 use highwater_plan::copies::source_of;
-use highwater_plan::{Action, SinkStep, StepId};
+use highwater_plan::{Action, SinkStep, SourceStep, StepId};
 
 /// The way in which a start goes back.
 #[derive(Clone, Copy, Default)]
@@ -75,11 +75,7 @@ impl<'a> Decider<'a> {
             }
             GoingBack::Restore { abandoned, .. } => {
                 self.note_restored_outputs(abandoned);
-                let is_replaceable =
-                    |id: &StepId| is_derived(self.plan, *id) && self.output_missing_changes(*id).is_none();
-                let tables =
-                    self.states.keys().filter(|id| is_replaceable(id)).filter_map(|id| source_of(self.plan, *id));
-                for step in Vec::from_iter(tables) {
+                for step in self.replaceable_tables() {
                     // The log of a table was released when a later definition read another one.
                     let later = abandoned.sources.iter().find(|later| later.table == step.table);
                     if later.is_some_and(|later| later.input.is_some() && later.input != step.source.input()) {
@@ -89,6 +85,19 @@ impl<'a> Decider<'a> {
                 }
             }
         }
+    }
+
+    /// Notes that the checkpoint is a savepoint. If that is another pipeline's, the logs of its tables may have moved on.
+    pub(super) fn note_savepoint(&mut self) {
+        let tables = self.replaceable_tables();
+        self.decision.restores_savepoint = true;
+        self.decision.snapshots_after_gap.extend(tables.iter().map(|step| step.table.clone()));
+    }
+
+    /// The restored tables for which a new snapshot can stand in for their changes since the checkpoint.
+    fn replaceable_tables(&self) -> Vec<&'a SourceStep> {
+        let is_replaceable = |id: &StepId| is_derived(self.plan, *id) && self.output_missing_changes(*id).is_none();
+        self.states.keys().filter(|id| is_replaceable(id)).filter_map(|id| source_of(self.plan, *id)).collect()
     }
 
     /// True if the start undoes all that later definitions have done to the states, so that the ones which it drops are no loss.
