@@ -3,6 +3,7 @@
 use super::idempotent::{Change, Rows, batch, context, keeps_the_contract, mistake, publisher, stager, write_now};
 use super::outages::{Pipeline, wait_for_retry};
 use super::runs::{Run, Server, assert_says, copied, customers_and_revenue, eventually, looking_up, sorted, writing};
+use crate::support::sources::{Program, folder_with};
 use serde_json::{Value, json};
 use std::io::{Seek, Write};
 use std::process::Command;
@@ -207,6 +208,27 @@ fn values_of_another_type_are_named() {
 
 #[test]
 #[ignore = "needs Redis"]
+fn two_rows_never_get_one_key() {
+    let server = cluster();
+    let run = |rows: &str| {
+        let folder = folder_with(&format!(
+            "CREATE TABLE t (tenant STRING, at_time TIMESTAMP(3), page STRING, PRIMARY KEY (tenant, at_time, page) NOT ENFORCED)
+             WITH ('connector' = 'redis', 'nodes' = '{}', 'key' = 'views:{{at_time}}:{{tenant}}:{{page}}', 'format' = 'json');
+             INSERT INTO t SELECT a, TIMESTAMP '2026-01-02 03:04:05', b FROM (VALUES {rows}) AS v(a, b);",
+            server.address
+        ));
+        let mut run = Program::run(folder.path(), "", None);
+        (run.wait().success(), run.log())
+    };
+    let (has_succeeded, log) = run("('a', 'b:c')");
+    assert!(has_succeeded, "{log}");
+    let (has_succeeded, log) = run("('a:b', 'c')");
+    assert!(!has_succeeded && log.contains("column \"tenant\" contains the separator ':'"), "{log}");
+    assert_says(&cli(&server.address, "GET views:2026-01-02T03:04:05:a:b:c"), &["\"page\":\"b:c\""]);
+}
+
+#[test]
+#[ignore = "needs Redis"]
 fn certificates_and_passwords_are_checked() {
     let users = ["--requirepass", "other", "--user", "ann", "on", ">s3 cr:t", "~k:*", "+get", "+set"];
     let server = start("tls", &users);
@@ -216,8 +238,8 @@ fn certificates_and_passwords_are_checked() {
     let identity = format!("'ssl.certificate.location' = '{folder}/tls.crt', 'ssl.key.location' = '{folder}/tls.key'");
     let good = options(&format!("rediss://{}", server.address), "k", &format!("{RAW}, {identity}{authority}{login}"));
     let run = writing(PAIR, &good, &one_row());
-    run.succeeds(&[]);
-    assert_says(&run.log(), &["no fencing"]);
+    run.fails(&["cannot be fenced", "NOPERM", "'delivery' = 'at-least-once'"]);
+    writing(PAIR, &format!("{good}, 'delivery' = 'at-least-once'"), &one_row()).succeeds(&[]);
     let look = |from: &str, to: &str, more: &str| looking_up(PAIR, &(good.replace(from, to) + more), &one_row());
     std::fs::write(server.folder.join("url"), format!("rediss://ann:s3%20cr%3At@{}", server.address)).unwrap();
     let by_url =
@@ -226,6 +248,13 @@ fn certificates_and_passwords_are_checked() {
     assert_eq!(look("127.0.0.1", "localhost", ", 'ssl.mode' = 'verify-ca'").output(), one_row());
     look("127.0.0.1", "localhost", "").fails(&["hostname mismatch"]);
     look(&authority, "", ", 'ssl.mode' = 'verify-ca'").fails(&["certificate verify failed", "'ssl.ca.location'"]);
+    let stranger = start("tls", &[]);
+    look(
+        &authority,
+        &format!(", 'ssl.ca.location' = '{}/tls.crt'", stranger.folder.display()),
+        ", 'ssl.mode' = 'require'",
+    )
+    .fails(&["certificate verify failed"]);
     look("'ann'", "'bob'", "").fails(&["WRONGPASS", "'password'"]);
     look(login, "", "").fails(&["NOAUTH"]);
     look("'k:", "'forbidden:", "").fails(&["NOPERM", "forbidden:1"]);
@@ -255,6 +284,8 @@ fn wrong_definitions_are_refused() {
     for (nodes, prefix, more, said) in [
         ("http://h", "k", RAW, "not a Redis address"),
         ("redis://:secret@h", "k", RAW, "visible to everyone"),
+        ("redis://ann@h,redis://bob@i", "k", RAW, "would have no effect"),
+        ("h", "k", "'format' = 'raw', 'ssl.mode' = 'disable', 'ssl.ca.location' = 'ca.pem'", "has no effect"),
         ("h", "{name}", RAW, "no column 'name'"),
         ("h", "}", RAW, "not in pairs"),
         ("h", "{id}{txt}", HASH, "no separator"),

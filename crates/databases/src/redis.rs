@@ -12,6 +12,8 @@ mod layout;
 #[cfg(feature = "redis")]
 pub mod lookup;
 #[cfg(feature = "redis")]
+mod overlaps;
+#[cfg(feature = "redis")]
 pub mod sink;
 
 use crate::database;

@@ -458,6 +458,9 @@ fn jdbc_urls_are_checked_when_a_pipeline_is_planned() {
     }
     for (url, said) in [
         ("mysql://db/shop?password=p", "a password in a URL"),
+        ("mysql://db/shop?useSSL=false&ssl-ca=ca.pem", "'ca.pem' has no effect"),
+        ("mysql://db/shop?useSSL=false&requireSSL=true", "another one overrides it"),
+        ("mysql://db/shop?sslMode=REQUIRED&verifyServerCertificate=true", "another one overrides it"),
         ("mysql://db/shop?useSSL=maybe", "parameter 'useSSL' is 'maybe'"),
         ("mariadb://db/shop?sessionVariables=a", "there is no parameter 'sessionVariables'"),
     ] {

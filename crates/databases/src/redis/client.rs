@@ -115,6 +115,8 @@ impl Client {
         self.is_named = true;
         let named = format!(" name={name} ");
         for connection in &mut self.connections {
+            // No client has this id. A missing right shows now, and not only when a predecessor is frozen.
+            connection.call(cmd("CLIENT").arg("KILL").arg("ID").arg(i64::MAX))?;
             let clients = connection.call(cmd("CLIENT").arg("LIST"))?;
             let clients: Vec<u8> = parse(&connection.node, clients)?;
             for client in String::from_utf8_lossy(&clients).lines().filter(|client| client.contains(&named)) {

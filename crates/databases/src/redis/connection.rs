@@ -79,8 +79,26 @@ fn urls(nodes: &str) -> Result<Vec<Url>> {
             && database(url).bytes().all(|byte| byte.is_ascii_digit())
     };
     let parse = |node: &str| Url::parse(&format!("{}{node}", if node.contains("://") { "" } else { "redis://" }));
-    let urls: Option<_> = nodes.split(',').map(|node| parse(node.trim()).ok().filter(is_valid)).collect();
-    urls.ok_or_else(|| Error::invalid("it is not a Redis address").help("write 'host:6379' or 'redis://host:6379/0'"))
+    let urls: Option<Vec<Url>> = nodes.split(',').map(|node| parse(node.trim()).ok().filter(is_valid)).collect();
+    let urls = urls.ok_or_else(|| {
+        Error::invalid("it is not a Redis address").help("write 'host:6379' or 'redis://host:6379/0'")
+    })?;
+
+    // Any node may lead to the others, so the first address has the login for all.
+    let first = login_in(&urls[0]);
+    let differs = |url: &Url| login_in(url).into_iter().zip(first).any(|(own, first)| !own.is_empty() && own != first);
+    if urls.iter().any(differs) {
+        return Err(Error::invalid(
+            "a later address has another user, password or database, which would have no effect",
+        )
+        .help("give them in the first address"));
+    }
+    Ok(urls)
+}
+
+/// The user, the password and the database of an address; empty where it has none or the default.
+fn login_in(url: &Url) -> [&str; 3] {
+    [url.username(), url.password().unwrap_or_default(), database(url).trim_start_matches('0')]
 }
 
 fn database(url: &Url) -> &str {

@@ -1,5 +1,7 @@
 //! The layout of rows in Redis: the template of their keys, and the columns and the type of their values.
 
+use super::client::describe_key;
+use super::overlaps::{Piece, Shape, find_overlap};
 use super::{FIELDS, KEY, TYPE};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder};
 use arrow::compute::cast;
@@ -102,7 +104,43 @@ impl KeyTemplate {
 
     /// The key of each row, from the `values` of the template's columns; NULL where one of them is.
     pub(super) fn keys(&self, values: &[ArrayRef]) -> Result<BinaryArray> {
+        Ok(self.fill(&texts(&self.fields, values)?))
+    }
+
+    /// As [`KeyTemplate::keys`], but refuses a row whose key could also be that of another.
+    pub(super) fn distinct_keys(&self, values: &[ArrayRef]) -> Result<BinaryArray> {
         let values = texts(&self.fields, values)?;
+        let keys = self.fill(&values);
+        if self.columns.len() == 1 {
+            return Ok(keys);
+        }
+
+        let shape = |place: usize| Shape::of(self.fields[place].data_type());
+        let pieces = self.parts.iter().map(|(text, place)| Piece {
+            separator: text.as_bytes(),
+            shape: shape(*place),
+            value: &[],
+        });
+        let mut pieces = Vec::from_iter(pieces);
+        for (row, key) in keys.iter().enumerate() {
+            let Some(key) = key else { continue };
+            for (piece, (_, place)) in pieces.iter_mut().zip(&self.parts) {
+                piece.value = values[*place].value(row);
+            }
+            if let Some(index) = find_overlap(&pieces, &key[..key.len() - self.suffix.len()]) {
+                let name = DeclaredField::of(&self.fields[self.parts[index].1]).name;
+                let separator = &self.parts[index + 1].0;
+                return Err(Error::data(format!(
+                    "{} could also be that of another row, because column \"{name}\" contains the separator '{separator}'",
+                    describe_key(key)
+                ))
+                .help("in 'key', put that column last or follow it with a separator that it cannot contain; or encode it in the query"));
+            }
+        }
+        Ok(keys)
+    }
+
+    fn fill(&self, values: &[BinaryArray]) -> BinaryArray {
         let (mut keys, mut key) = (BinaryBuilder::new(), Vec::new());
         for row in 0..values[0].len() {
             key.clear();
@@ -113,7 +151,7 @@ impl KeyTemplate {
             key.extend_from_slice(self.suffix.as_bytes());
             keys.append_option(values.iter().all(|column| column.is_valid(row)).then_some(&key));
         }
-        Ok(keys.finish())
+        keys.finish()
     }
 }
 

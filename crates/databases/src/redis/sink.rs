@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt8Type};
 use highwater_connector::chunks::{deletions, last_of_each};
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
 use highwater_connector::probe::Probe;
-use highwater_connector::{Changes, Context, ShardName, Sink, Stager, Table};
+use highwater_connector::{Changes, Context, Delivery, ShardName, Sink, Stager, Table};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::{Encode, encode_unless_deleted};
@@ -18,7 +18,6 @@ use redis::Cmd;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::warn;
 
 /// Timeout for a response from a server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -72,23 +71,32 @@ impl Destination for RedisTable {
         let mut client = Client::connect(&self.servers, RESPONSE_TIMEOUT, true)?;
         if let Some(ShardName { pipeline, incarnation, table, shard }) = shard {
             let escaped: String = form_urlencoded::byte_serialize(table.as_bytes()).collect();
-            match client.fence(&format!("highwater:{pipeline}:{incarnation}:{escaped}:{shard}")) {
-                // some hosted services disable these commands
-                Err(error) if error.kind() == ErrorKind::Invalid => {
-                    warn!(table, %error, "redis: no fencing, so an earlier run that is frozen may write old rows when it wakes");
-                }
-                fenced => fenced?,
-            }
+            fence(&mut client, &format!("highwater:{pipeline}:{incarnation}:{escaped}:{shard}"))?;
         }
         Ok(Box::new(KeyWriter { client, replicas: self.replicas }))
     }
 
     fn probe(&self, probe: &mut Probe) {
         self.servers.describe_in(probe);
-        if probe.require("log in", Client::connect(&self.servers, RESPONSE_TIMEOUT, true)).is_some() {
-            probe.needs_write("write its keys");
+        let Some(mut client) = probe.require("log in", Client::connect(&self.servers, RESPONSE_TIMEOUT, true)) else {
+            return;
+        };
+        if probe.delivery == Delivery::ExactlyOnce {
+            let name = format!("highwater:check:{:016x}", rand::random::<u64>());
+            probe.require("fence an earlier run", fence(&mut client, &name));
         }
+        probe.needs_write("write its keys");
     }
+}
+
+/// Calls [`Client::fence`]. Some users lack its commands, and some hosted services disable them.
+fn fence(client: &mut Client, name: &str) -> Result<()> {
+    client.fence(name).map_err(|error| match error.kind() {
+        ErrorKind::Invalid => error
+            .about("an earlier run cannot be fenced, so one that is frozen could overwrite newer rows")
+            .help("allow the user +client|list +client|kill +client|setname, or set 'delivery' = 'at-least-once'"),
+        _ => error,
+    })
 }
 
 impl RedisTable {
@@ -147,7 +155,7 @@ struct CommandStager {
 impl Stager for CommandStager {
     fn stage(&mut self, rows: Batch) -> Result<Batch> {
         let (table, layout) = (&self.table, &self.table.layout);
-        let keys = layout.key.keys(rows.project(&layout.key.columns).map_err(from_arrow)?.columns())?;
+        let keys = layout.key.distinct_keys(rows.project(&layout.key.columns).map_err(from_arrow)?.columns())?;
         let values = rows.project(&layout.columns).map_err(from_arrow)?;
         let (is_deletion, expiry) = (deletions(&rows, table.columns), table.ttl_ms.map(|ttl_ms| ("PX", ttl_ms)));
         let values = match &mut self.encoder {
