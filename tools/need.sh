@@ -13,7 +13,7 @@ case ${1:-} in
   test)
     needed=("${compile[@]}" curl:curl python3:python3)
     useful=(chromium:chromium ip:iproute2 kcat:kcat openssl:openssl postgres:postgresql redis-cli:redis-tools
-      mariadbd:mariadb-server-core my_print_defaults:mariadb-client-core) ;;
+      mariadbd:mariadb-server-core my_print_defaults:mariadb-client-core pgbouncer:pgbouncer) ;;
   dist) needed=("${compile[@]}" jq:jq strip:binutils) useful=() ;;
   kafka) needed=(java:openjdk-25-jre-headless mvn:maven) useful=() ;;
   drill) needed=(java:openjdk-25-jre-headless mvn:maven curl:curl openssl:openssl postgres:postgresql venv:python3-venv) useful=() ;;

@@ -79,6 +79,7 @@ class Databases(Rig):
             said = self.run_sql(self.sink(connector, UNVERIFIED, snippet(PAGE, "Databases")), AWS_REGION=self.aws.region)[1]
             self.assertIn("only to a server whose certificate is verified", said)
         self.assertEqual(self.received, [])
-        said = self.run_sql(self.sink("mysql", UNVERIFIED, "'username' = 'shop', 'password' = 'a token'"))[1]
-        self.assertIn("VERIFY_IDENTITY", said)
+        for connector, advice in {"mysql": "VERIFY_IDENTITY", "postgres": "verify-full"}.items():
+            said = self.run_sql(self.sink(connector, UNVERIFIED, "'username' = 'shop', 'password' = 'a token'"))[1]
+            self.assertIn(advice, said)
         self.assertNotIn("a token", self.received)

@@ -75,6 +75,7 @@ NEEDS: dict[str, tuple[Callable[[], bool], str]] = {
     "OpenSearch": JRE,
     "OpenSSL": (lambda: has("openssl"), f"{INSTALL} openssl"),
     "other accounts": (lambda: succeeds("setpriv", "--reuid=65534", "curl", "--version"), f"{INSTALL} curl, and run as root"),
+    "PgBouncer": (lambda: has("pgbouncer"), f"{INSTALL} pgbouncer"),
     "PostgreSQL": (lambda: has("initdb"), f"{INSTALL} postgresql"),
     "PostgreSQL 18": (
         lambda: postgres_version() >= 18,

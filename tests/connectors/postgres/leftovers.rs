@@ -163,17 +163,30 @@ fn a_slot_that_other_tables_have_come_to_share_takes_the_publication_of_its_own_
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn a_server_that_would_wait_for_the_pipeline_as_a_standby_is_warned_of() {
+fn a_server_that_would_wait_for_the_pipeline_as_a_standby_is_refused() {
     let server = Server::start();
-    sql(&server.url, TABLES);
+    server.sql(TABLES);
+    server.sql("ALTER SYSTEM SET synchronous_commit = local");
+    let set_standbys = |names: &str| {
+        server.sql(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"));
+        server.sql("SELECT pg_reload_conf()");
+        super::eventually("the setting applies", || server.sql("SHOW synchronous_standby_names") == names);
+    };
     let folder = folder_with("");
-    let warns = || run(folder.path(), &[&read(&server.url, "t", "t", "")]).contains("synchronous_standby_names");
-    assert!(!warns());
-    for statement in ["synchronous_commit = local", "synchronous_standby_names = 'ANY 1 (one, *)'"] {
-        sql(&server.url, &format!("ALTER SYSTEM SET {statement}"));
-    }
-    sql(&server.url, "SELECT pg_reload_conf()");
-    super::eventually("a warning", warns);
+    define(folder.path(), &[&read(&server.url, "t", "t", "")]);
+    let assert_refused = |mut run: Program| {
+        assert!(!run.wait().success() && run.log().contains("synchronous_standby_names has a *"), "{}", run.log());
+    };
+    set_standbys("ANY 1 (one, *)");
+    assert_refused(Program::run(folder.path(), "", None));
+    assert!(reserved(&server.url).is_empty());
+
+    set_standbys("one");
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| server.sql("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'") == "1");
+    set_standbys("*");
+    server.sql("INSERT INTO t VALUES (2)");
+    assert_refused(run);
 }
 
 #[test]

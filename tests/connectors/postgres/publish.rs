@@ -222,8 +222,12 @@ fn deaths_lose_and_double_nothing() {
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn a_publisher_that_wakes_beside_its_successor_adds_nothing() {
-    let server = Server::shared();
-    let job = Job::new(&server.url, seed(), true);
+    wake_beside_successors(&Server::shared().url);
+}
+
+/// Freezes a publisher of the database at `url` in each place, and wakes it once another has taken over.
+pub(super) fn wake_beside_successors(url: &str) {
+    let job = Job::new(url, seed(), true);
     let mut last = 0;
     for place in PLACES {
         last = job.nonempty_after(last, 5);
