@@ -254,9 +254,11 @@ def test_a_query_acknowledges_and_commits_nothing_but_an_insert_does(project, mo
     assert project.lines("notes") == []
 
     mqtt = "CREATE TABLE m (n INT) WITH ('connector' = 'python', 'source' = 'mqtt', 'arg.topic' = 'a', 'arg.client-id' = 'plant');"
-    project.write("p.sql", f"{queue} {log} {mqtt} CREATE TABLE o (n INT) {FILES};")
-    done = project.run("sql", "p.sql", "--format=json", "-c", query, "-c", f"INSERT INTO o {query}", "-c", "SELECT n FROM m")
+    project.write("p.sql", f"{queue} {log} {mqtt} CREATE TABLE o (n INT) {FILES}; CREATE TABLE b (n INT) WITH ('connector' = 'blackhole');")
+    refused = project.run("sql", "p.sql", "-c", f"INSERT INTO o {query}")
+    assert refused.returncode == 2 and 'would be acknowledged before the files of "o" are complete' in refused.stderr
+    assert project.lines("notes") == []
+    done = project.run("sql", "p.sql", "--format=json", "-c", query, "-c", f"INSERT INTO b {query}", "-c", "SELECT n FROM m")
     assert sorted(json.loads(line)["n"] for line in done.stdout.splitlines()) == [1, 2]
     assert sorted(project.lines("notes")) == ["position", "receipt"]
-    assert 'are acknowledged before the files of "o" are complete' in done.stderr
     assert done.returncode == 2 and "cannot read a persistent MQTT session" in done.stderr, done.stderr

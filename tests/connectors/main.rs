@@ -31,6 +31,7 @@ mod runs;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql_targets;
 mod start_positions;
+mod starts;
 mod stores;
 #[path = "../support/mod.rs"]
 mod support;

@@ -229,12 +229,12 @@ def locks(incident: Incident) -> None:
 
 @event
 def second_copy(incident: Incident) -> None:
-    """The definition is also started with `highwater run`, and writes the same targets."""
+    """The definition is also started with `highwater run --write-again`, and writes the same targets."""
     rig, delivery = incident.rig, incident.delivery
     incident.begin()
     # The offsets must remain those of the first copy, since the drill reads them.
     file = delivery.write_definition("second-copy.sql", {"scan.commit-offsets": "false"})
-    command = [str(rig.servers[0].program), "run", str(file), "--set", "checkpoint_store=second-copy"]
+    command = [str(rig.servers[0].program), "run", str(file), "--set", "checkpoint_store=second-copy", "--write-again"]
     env = {**rig.servers[0].env, "HIGHWATER_PYTHON": sys.executable}
     with (
         (rig.folder / "second-copy.log").open("a") as output,

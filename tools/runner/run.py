@@ -7,6 +7,7 @@ A test is named PROGRAM::MODULE::TEST, such as connectors::postgres::sink::…; 
 import argparse
 import os
 import sys
+import tempfile
 import time
 import zlib
 from collections import defaultdict
@@ -160,7 +161,10 @@ def main() -> None:
         return
     start = time.monotonic()
     is_soak = any(job.tier is Tier.SOAK for job in jobs)
-    outcomes = run_all(jobs, arguments.jobs, 7 * 86400 if is_soak or arguments.slow else 2700, report)
+    # The default stores of `highwater run` must neither outlast the tests nor come from earlier ones.
+    with tempfile.TemporaryDirectory(prefix="highwater-state-") as state:
+        os.environ["XDG_STATE_HOME"] = state
+        outcomes = run_all(jobs, arguments.jobs, 7 * 86400 if is_soak or arguments.slow else 2700, report)
     summarize(outcomes, omissions, time.monotonic() - start)
     sys.exit(0 if all(outcome.passed for outcome in outcomes) else 1)
 

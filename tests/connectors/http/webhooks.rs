@@ -153,6 +153,20 @@ fn a_request_is_answered_only_after_its_commit() {
 }
 
 #[test]
+fn a_request_survives_a_kill_although_the_definition_names_no_store() {
+    let folder = pipeline("http", "");
+    let flags = "--set checkpoint_store= --no-restart";
+    for id in 1..=2 {
+        let mut run = Program::run(folder.path(), flags, None);
+        assert!(ask(connect(&mut run), &post("", &event(id))).starts_with("200"));
+    }
+    let mut run = Program::run(folder.path(), flags, None);
+    connect(&mut run);
+    run.stop();
+    assert_eq!(archived(folder.path()), [1, 2]);
+}
+
+#[test]
 fn a_token_and_tls_guard_the_table() {
     let open =
         "'connector' = 'http', 'url' = 'http://localhost:0/', 'http.bind' = '0.0.0.0', 'http.authorization' = 'x'";
@@ -171,7 +185,7 @@ fn a_token_and_tls_guard_the_table() {
     let config = Arc::new(
         config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth(),
     );
-    let mut run = Program::run(folder.path(), "--set checkpoint_store=", None);
+    let mut run = Program::run(folder.path(), "", None);
     for (header, status) in
         [("", "401"), ("Authorization: Bearer sesam\r\n", "401"), ("Authorization: Bearer sesame\r\n", "200")]
     {

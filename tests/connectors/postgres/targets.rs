@@ -145,7 +145,7 @@ fn a_copy_that_has_lost_commits_is_repaired() {
     let mirror = Mirror::new(&format!("{table}; INSERT INTO t VALUES (1), (2)"), table);
     let mut run = mirror.run("--workers 1", None);
     run.until(|_| mirror.has_copied("t"));
-    let marker = sql(&mirror.into, "SELECT checkpoint FROM highwater_progress");
+    let marker = sql(&mirror.into, "SELECT checkpoint FROM highwater_progress WHERE shard = 0");
     sql(&mirror.from, "UPDATE t SET id = 3 WHERE id = 1");
     run.until(|_| mirror.has_copied("t"));
     // Once no checkpoint has the staged rows any more, only a comparison can bring them back.
@@ -154,7 +154,9 @@ fn a_copy_that_has_lost_commits_is_repaired() {
     run.until(|_| Manifest::read(&store, &newest()).unwrap().outputs.is_empty());
     sql(
         &mirror.into,
-        &format!("UPDATE t SET id = 1 WHERE id = 3; UPDATE highwater_progress SET checkpoint = {marker}"),
+        &format!(
+            "UPDATE t SET id = 1 WHERE id = 3; UPDATE highwater_progress SET checkpoint = {marker} WHERE shard = 0"
+        ),
     );
     sql(&mirror.from, "INSERT INTO t VALUES (4)");
     run.until(|_| mirror.has_copied("t"));

@@ -221,13 +221,14 @@ fn a_checkpoint_store_tells_errors_likewise() {
 }
 
 #[test]
-fn each_start_warns_of_a_checkpoint_store_without_conditional_writes() {
+fn each_start_refuses_a_checkpoint_store_without_conditional_writes() {
     let (bucket, table) = Bucket::start();
     for ignores_conditions in [false, true] {
         bucket.lock().unwrap().ignores_conditions = ignores_conditions;
         let output = output_with_checkpoints(&table, &[]);
         let log = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && log.contains("ignores conditional writes") == ignores_conditions, "{log}");
+        assert_eq!(output.status.code(), Some(if ignores_conditions { 2 } else { 0 }), "{log}");
+        assert_eq!(log.contains("ignores conditional writes"), ignores_conditions, "{log}");
         assert!(bucket.lock().unwrap().objects.keys().all(|key| !key.contains("probe")));
     }
 }
