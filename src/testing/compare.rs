@@ -4,6 +4,7 @@ use super::execute::RunResult;
 use super::rows::Row;
 use super::script::{Check, Claim, Kinds, Script, View};
 use super::subject::{Subject, Written};
+use highwater_connector::column_lists::fills;
 use highwater_core::error::{Error, Excerpt};
 use highwater_plan::Step;
 use std::collections::BTreeMap;
@@ -183,11 +184,16 @@ fn newest_rows<'a>(epochs: impl Iterator<Item = &'a Vec<(Row, i64)>>, written: &
 fn content<'a>(changes: impl Iterator<Item = &'a (Row, i64)>, written: &Written) -> Result<Vec<Row>, Row> {
     if !written.updating && !written.key.is_empty() {
         // the newest row of each key counts
-        let mut newest: BTreeMap<Vec<&str>, &Row> = BTreeMap::new();
+        let mut newest: BTreeMap<Vec<&str>, Row> = BTreeMap::new();
         for (row, _) in changes {
-            newest.insert(written.key.iter().map(|column| row.0[*column].as_str()).collect(), row);
+            let key = written.key.iter().map(|column| row.0[*column].as_str()).collect();
+            let held = newest.entry(key).or_insert_with(|| row.clone());
+            let list = row.0.last().filter(|_| written.has_column_lists).map_or("", |list| list.trim_matches('\''));
+            for column in (0..row.0.len()).filter(|column| fills(list, *column)) {
+                held.0[column].clone_from(&row.0[column]);
+            }
         }
-        return Ok(newest.into_values().cloned().collect());
+        return Ok(newest.into_values().collect());
     }
     let mut held: BTreeMap<&Row, i64> = BTreeMap::new();
     for (row, weight) in changes {

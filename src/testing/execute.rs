@@ -260,7 +260,8 @@ impl Collected {
         for (table, batch) in std::mem::take(&mut *self.lock()) {
             let written = subject.sinks.get(&table);
             let written = written.ok_or_else(|| Error::internal("a table is written that is not known"))?;
-            let columns: Vec<usize> = (0..written.schema.fields().len()).collect();
+            let columns: Vec<usize> =
+                (0..written.schema.fields().len() + usize::from(written.has_column_lists)).collect();
             let rows = rows_of(&batch, &columns)?;
             let weights: Vec<i64> = match written.updating {
                 true => batch.column(columns.len()).as_primitive::<Int64Type>().values().to_vec(),

@@ -7,6 +7,7 @@
 use crate::project::variables::with_defaults;
 use crate::resume::planner::UnboundedSource;
 use arrow::datatypes::SchemaRef;
+use highwater_connector::column_lists::COLUMN_LIST;
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{CONNECTOR, Changes, Context, Delivery, Lookup, Shard, Sink, SinkInput, Source, Table};
 use highwater_core::batch::from_arrow;
@@ -63,6 +64,8 @@ impl Read {
 pub struct Written {
     /// The table's columns.
     pub schema: SchemaRef,
+    /// True if each row ends with its column list, because INSERTs fill different columns.
+    pub has_column_lists: bool,
     /// True if it receives retractions.
     pub updating: bool,
     /// The columns of its PRIMARY KEY, by index.
@@ -216,7 +219,10 @@ impl Subject {
         let sources = plan.sources().filter_map(source).collect();
         let sink = |found: highwater_runtime::replay::Written| {
             let key = taken.get(&found.table).map(|table| table.primary_key.clone()).unwrap_or_default();
-            let written = Written { schema: found.schema, updating: found.updating, key, step: found.step };
+            let columns = found.schema.fields().iter().filter(|field| field.name() != COLUMN_LIST);
+            let schema = Arc::new(arrow::datatypes::Schema::new(Vec::from_iter(columns.cloned())));
+            let has_column_lists = schema.fields().len() < found.schema.fields().len();
+            let written = Written { schema, has_column_lists, updating: found.updating, key, step: found.step };
             (found.table, written)
         };
         let mut sinks: BTreeMap<String, Written> = written(&plan).into_iter().map(sink).collect();

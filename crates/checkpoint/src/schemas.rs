@@ -10,6 +10,7 @@ use highwater_connector::catalog::KnownTable;
 use highwater_connector::schema_change::{Resync, SchemaChange, TableSchema};
 use highwater_connector::table_status::TableStatus;
 use highwater_core::error::{Error, Result};
+use highwater_plan::Target;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,6 +72,19 @@ impl StoredCopy {
         self.pending.iter().cloned().chain(cleared).collect()
     }
 
+    /// Fails if all rows of the copy are about to be deleted although its target `is_shared`.
+    pub fn expect_rows_of_others_kept(&self, is_shared: bool) -> Result<()> {
+        if is_shared && self.pending.contains(&SchemaChange::DeleteRows) {
+            return Err(Error::invalid(
+                "all rows of its copy have to be replaced, and that would delete the rows of others",
+            )
+            .help(
+                "copy the table into a target of its own, or remove 'sink.shared' if the copy may lose its other rows",
+            ));
+        }
+        Ok(())
+    }
+
     /// The pending changes as a sink gets them. If the copy `is_replaced`, it keeps its rows until then.
     pub fn changes_to_apply(&self, is_replaced: bool) -> Vec<SchemaChange> {
         let mut changes = self.pending_changes();
@@ -102,6 +116,11 @@ impl StoredCopies {
         let bytes = store.get(&path)?.ok_or_else(|| Error::unavailable("another run has just started"))?;
         let advice = "delete this object, and raise 'scan.snapshot.version' of the mirror";
         unseal(&bytes).map_err(|error| store.about(&path, error.help(advice)))
+    }
+
+    /// True if an earlier start has taken `target` for one of the copies.
+    pub fn has_target(&self, target: &Target) -> bool {
+        self.copies.values().any(|copy| copy.status != CopyStatus::Gone && target.has_name(&copy.target))
     }
 
     /// Stores the record of `generation`, before or after its changes `are_applied`, and deletes those of earlier generations.

@@ -103,7 +103,7 @@ pub fn write_all(records: &[Batch], mut write: impl FnMut(Collected, &mut Vec<Re
 
 /// Tells by its index whether a row is a deletion. `rows` have the table's `columns`, and a weight only if keys can be deleted.
 pub fn deletions(rows: &Batch, columns: usize) -> impl Fn(usize) -> bool {
-    let weights = rows.columns().get(columns).map(|weights| weights.as_primitive::<Int64Type>());
+    let weights = rows.columns().get(columns).and_then(|weights| weights.as_primitive_opt::<Int64Type>());
     move |row| weights.is_some_and(|weights| weights.value(row) < 0)
 }
 

@@ -25,8 +25,8 @@ pub trait GroupMember: Any + Send + Sync {
     /// Introduces the `members` of the group to each other. Each worker calls it on the first of them, before anything is opened.
     /// It does no I/O.
     fn join(&self, _members: &[&dyn GroupMember]) {}
-    /// Tells the sink that it is the copy of a mirror, which must refuse a value that other sinks may round.
-    fn mark_as_copy(&self) {}
+    /// Tells the sink that it is the copy of a mirror in `pipeline`, which must refuse a value that other sinks may round.
+    fn mark_as_copy(&self, _pipeline: &str) {}
     /// Opens a stager that refuses no row, for a shard that [may be set aside](GroupShard::may_set_aside). None if the sink has none.
     fn unchecked_stager(&self, _shard: usize, _context: &Context) -> Result<Option<Box<dyn Stager>>> {
         Ok(None)

@@ -5,11 +5,13 @@
 
 use crate::background::BackgroundShard;
 use crate::chunks::{Collected, Refusals, Refused, write_all};
+use crate::column_lists::COLUMN_LIST;
 use crate::delay::Delay;
 use crate::probe::Probe;
 use crate::{Changes, Context, Publisher, RefusedRecords, Shard, ShardName, Sink, Stager, Staging};
+use arrow::array::new_null_array;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::Batch;
+use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch};
@@ -24,6 +26,10 @@ pub trait Destination: Send + Sync {
     /// See [`Sink::deletes_by_key_alone`].
     fn deletes_by_key_alone(&self) -> bool {
         true
+    }
+    /// See [`Sink::keeps_omitted_columns`].
+    fn keeps_omitted_columns(&self) -> bool {
+        false
     }
     /// See [`Sink::delay`].
     fn delay(&self, _clock: &dyn Clock) -> Option<Delay> {
@@ -94,6 +100,10 @@ impl Sink for IdempotentSink {
         self.destination.deletes_by_key_alone()
     }
 
+    fn keeps_omitted_columns(&self) -> bool {
+        self.destination.keeps_omitted_columns()
+    }
+
     fn staging(&self) -> Option<&dyn Staging> {
         Some(self)
     }
@@ -158,9 +168,7 @@ impl Publisher for ChunkPublisher {
         let mut writer = self.writer.take().ok_or_else(|| Error::unavailable("this publisher has failed before"))?;
         let (mut records, mut chunk, mut seen) = (records.peekable(), Collected::default(), 0);
         while let Some(batch) = records.next().transpose()? {
-            if batch.schema_ref().fields() != self.records.fields() {
-                return Err(changed_definition());
-            }
+            let batch = conform(batch, &self.records)?;
             let first = seen;
             seen += batch.num_rows() as u64;
             fail::point(if first == 0 { "publish.begun" } else { "publish.mid" })?;
@@ -187,6 +195,20 @@ impl Publisher for ChunkPublisher {
 
     fn leave_out(&mut self, records: &RefusedRecords) {
         self.refusals.leave_out(records);
+    }
+}
+
+/// Fails unless `staged` has the columns of `records`. Those of earlier releases lack the column lists, and fill all columns.
+fn conform(staged: Batch, records: &SchemaRef) -> Result<Batch> {
+    if staged.schema_ref().fields() == records.fields() {
+        return Ok(staged);
+    }
+    match records.fields().split_last() {
+        Some((last, others)) if last.name() == COLUMN_LIST && others == &staged.schema_ref().fields()[..] => {
+            let lists = new_null_array(last.data_type(), staged.num_rows());
+            batch_of(Arc::clone(records), [staged.columns(), &[lists]].concat(), staged.num_rows())
+        }
+        _ => Err(changed_definition()),
     }
 }
 

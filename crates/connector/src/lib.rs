@@ -16,6 +16,7 @@ pub mod catalog;
 pub mod certificates;
 #[doc(hidden)]
 pub mod cloud;
+pub mod column_lists;
 pub mod commits;
 #[doc(hidden)]
 pub mod counts;
@@ -717,6 +718,10 @@ pub trait Sink: Send + Sync {
     fn writes_events(&self) -> bool {
         self.wrapped().is_some_and(Sink::writes_events)
     }
+    /// True if the sink leaves the columns alone that an INSERT omits, as its [input](SinkInput::column_lists) says. Others write NULL.
+    fn keeps_omitted_columns(&self) -> bool {
+        self.wrapped().is_some_and(Sink::keeps_omitted_columns)
+    }
     /// True if the sink writes to the broker called `embedded`, which the process has to start.
     fn embedded(&self) -> bool {
         self.wrapped().is_some_and(Sink::embedded)
@@ -764,6 +769,11 @@ pub trait Sink: Send + Sync {
     /// past of a changed pipeline, also in a dry run, so it must change nothing. It may wait for some seconds.
     fn has_rows(&self, context: &Context) -> Result<bool> {
         self.wrapped().map_or(Ok(false), |sink| sink.has_rows(context))
+    }
+    /// True if the target has rows, and shows no sign that they are this sink's. Its markers of an earlier
+    /// `pipeline` of this name are such a sign. Asked before a mirror begins a copy that its store does not know, so it must change nothing.
+    fn has_rows_of_others(&self, pipeline: Option<&str>, context: &Context) -> Result<bool> {
+        self.wrapped().map_or(Ok(false), |sink| sink.has_rows_of_others(pipeline, context))
     }
     /// See [`Source::probe`].
     fn probe(&self, probe: &mut probe::Probe) {
@@ -1313,7 +1323,7 @@ pub struct Completion {
 }
 
 /// The rows that a query writes to a sink.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SinkInput {
     /// The columns of the rows, without the weight. They match the table's columns by position.
     pub schema: SchemaRef,
@@ -1321,12 +1331,14 @@ pub struct SinkInput {
     pub updating: bool,
     /// Columns in which no two of the query's rows are equal, by their indexes; empty if none are known.
     pub unique_key: Vec<usize>,
+    /// The different [column lists](column_lists) of the rows; empty if they fill all columns. If there are several, each row has its own.
+    pub column_lists: Vec<String>,
 }
 
 impl SinkInput {
     /// Rows without a known key.
     pub fn new(schema: SchemaRef, updating: bool) -> Self {
-        SinkInput { schema, updating, unique_key: Vec::new() }
+        SinkInput { schema, updating, unique_key: Vec::new(), column_lists: Vec::new() }
     }
 }
 

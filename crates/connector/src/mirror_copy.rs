@@ -1,7 +1,7 @@
 //! The two sides of a table that `CREATE MIRROR` copies.
 
 use crate::catalog::CatalogTable;
-use crate::{CONNECTOR, OptionText};
+use crate::{CONNECTOR, OptionText, Options, SHARED};
 use std::collections::BTreeMap;
 
 /// A mirrored table and its copy.
@@ -20,6 +20,16 @@ pub struct MirrorCopy {
 }
 
 impl MirrorCopy {
+    /// The options of its sink.
+    pub fn sink_options(&self) -> Options {
+        Options::new(self.into.clone())
+    }
+
+    /// True if the copy is meant to have other writers.
+    pub fn is_shared(&self) -> bool {
+        self.into.contains_key(SHARED.name) && self.sink_options().flag(&SHARED).unwrap_or_default()
+    }
+
     /// The reason why the copy cannot be compared with its source and repaired, if there is one.
     pub fn comparison_obstacle(&self) -> Option<String> {
         let has = |name: &str, value: &str| self.from.get(name).is_some_and(|option| option.text == value);

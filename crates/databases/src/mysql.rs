@@ -176,8 +176,8 @@ impl Connector for MysqlConnector {
         source(table, columns)
     }
 
-    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
-        sink(table)
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink_for(table, input)
     }
 
     #[cfg(feature = "mysql")]
@@ -213,8 +213,13 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
 
 /// The sink that `table` describes.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    sink_for(table, &SinkInput::new(Arc::clone(&table.schema), true))
+}
+
+#[cfg_attr(not(feature = "mysql"), allow(unused_variables))]
+fn sink_for(table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "mysql")]
-    return Ok(Arc::new(sink::new(table)?));
+    return Ok(Arc::new(sink::new(table, input)?));
     #[cfg(not(feature = "mysql"))]
     Err(highwater_connector::not_built(&table.options, "mysql"))
 }

@@ -228,8 +228,8 @@ impl Connector for PostgresConnector {
         source(table, columns)
     }
 
-    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
-        sink(table)
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink_for(table, input)
     }
 
     #[cfg(feature = "postgres")]
@@ -272,8 +272,13 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
 
 /// The sink that `table` describes.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    sink_for(table, &SinkInput::new(Arc::clone(&table.schema), true))
+}
+
+#[cfg_attr(not(feature = "postgres"), allow(unused_variables))]
+fn sink_for(table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "postgres")]
-    return Ok(Arc::new(sink::new(table)?));
+    return Ok(Arc::new(sink::new(table, input)?));
     #[cfg(not(feature = "postgres"))]
     Err(highwater_connector::not_built(&table.options, "postgres"))
 }

@@ -98,8 +98,8 @@ impl Connector for RedisConnector {
         }
     }
 
-    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
-        sink(table)
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink_for(table, input)
     }
 
     fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
@@ -109,8 +109,13 @@ impl Connector for RedisConnector {
 
 /// The sink that `table` describes. The server is not contacted yet.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    sink_for(table, &SinkInput::new(Arc::clone(&table.schema), true))
+}
+
+#[cfg_attr(not(feature = "redis"), allow(unused_variables))]
+fn sink_for(table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "redis")]
-    return sink::new(table);
+    return sink::new(table, input);
     #[cfg(not(feature = "redis"))]
     Err(highwater_connector::not_built(&table.options, "redis"))
 }

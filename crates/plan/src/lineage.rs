@@ -9,6 +9,7 @@ pub use trace::Trace;
 
 use crate::canonical::{Encoder, Mode, Scope, named_columns, node, unordered};
 use crate::{Action, OutputColumn, Plan, Reduction, SinkStep, Step, StepId, upstream};
+use highwater_connector::column_lists::COLUMN_LIST;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The options that say which table outside a sink writes. Its address may change with a failover.
@@ -74,7 +75,11 @@ impl Plan {
     }
 
     fn lineage_of_sink(&self, id: StepId, sink: &SinkStep, whole: &[Trace], from_state: &Trace) -> Lineage {
-        let columns = 0..self.steps[id].schema.fields().len();
+        // The column lists follow from the other columns, and earlier releases had none.
+        let schema = &self.steps[id].schema;
+        let width = schema.index_of(COLUMN_LIST).ok();
+        let rows = width.map_or_else(|| whole[id].digest(), |width| whole[id].digest_of(0..width));
+        let columns = 0..width.unwrap_or(schema.fields().len());
         let key = columns.filter(|column| !sink.replaces_by_key() || sink.key.contains(column));
         let keys_of = |step: StepId| whole[step].digest_of(key.clone());
         // a step that chooses one row of each key leaves the keys as they are
@@ -87,7 +92,7 @@ impl Plan {
         };
         let choice = upstream(&self.steps, id, |step| &step.inputs).find(chooses);
         Lineage {
-            rows: node(&whole[id].digest(), TARGET_OPTIONS.iter().filter_map(|option| sink.options.get(*option))),
+            rows: node(&rows, TARGET_OPTIONS.iter().filter_map(|option| sink.options.get(*option))),
             keys: keys_of(choice.map_or(id, |choice| self.steps[choice].inputs[0].from)),
             keys_of_state: from_state.digest_of(key.clone()),
             columns: BTreeMap::new(),

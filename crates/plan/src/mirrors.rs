@@ -1,5 +1,6 @@
 //! The mirrors of a plan that follow the migrations of their databases (ADR 63).
 
+use crate::Target;
 use highwater_connector::Sink;
 use highwater_connector::catalog::{Catalog, TABLE_VERSION, Versions, qualified};
 use highwater_connector::mirror_copy::MirrorCopy;
@@ -43,6 +44,10 @@ pub struct RefusedCopy {
     pub source: String,
     /// The sink through which the target is asked again.
     pub sink: Arc<dyn Sink>,
+    /// That target.
+    pub target: Target,
+    /// True if it is meant to have other writers.
+    pub is_shared: bool,
 }
 
 /// A digest of the table's definition and of the options of its `copy`. A target's refusal holds as long as it stays the same.

@@ -8,6 +8,7 @@
 
 pub(crate) mod announcement;
 mod copies;
+pub(crate) mod occupied_copies;
 mod refused_copies;
 pub(crate) mod sinks;
 mod takeovers;
@@ -35,7 +36,8 @@ use highwater_start::beginning::{Beginning, skips};
 use highwater_start::suspect::Skip;
 use highwater_start::unpublished::{Reason, Unpublished};
 use highwater_start::{Purpose, Start, StartFrom, StartOptions, Stored, prepare};
-use refused_copies::expect_copies_accepted;
+use occupied_copies::find_occupied;
+use refused_copies::{expect_copies_accepted, set_aside};
 use sinks::{expect_targets, pin_sinks};
 use std::collections::BTreeSet;
 use takeovers::with_takeover_count;
@@ -106,6 +108,8 @@ fn execute(local: &Local, store: &Store, start: Start, options: &StartOptions) -
     let publish = |records: Unpublished| publish_all(local, store, &beginning, &records);
     // The records of an abandoned checkpoint are for the copies as they were, and altering may empty a copy for its new rows.
     unpublished.take_if(|records| records.reason == Reason::Rewound).map_or(Ok(()), publish)?;
+    let restored = beginning.manifest.as_ref();
+    set_aside(&find_occupied(local, &schemas.before, restored)?, &local.plan, store, restored)?;
     let altered = alter_copies(schemas, local, store)?;
     sinks::prepare_replacements(&local.plan, &beginning)?;
     expect_targets(&local.plan, &beginning);

@@ -21,6 +21,7 @@ use crate::sink::groups::members::join_groups;
 use crate::source::alignment::peers::BacklogChannel;
 use crate::source::shared::Sources;
 use crate::startup::announcement::agree;
+use crate::startup::occupied_copies::refuse_occupied;
 use crate::startup::sinks::{expect_targets, use_pins};
 use crate::startup::{PreparedSources, prepare_sources, record_end};
 use highwater_checkpoint::store::Store;
@@ -31,6 +32,7 @@ use highwater_core::time::{Clock, Epoch};
 use highwater_mesh::Peers;
 use highwater_plan::{Plan, Tick};
 use highwater_start::StartOptions;
+use highwater_start::beginning::Beginning;
 use highwater_start::repairs::Repairs;
 use std::cell::RefCell;
 use std::ops::Range;
@@ -184,7 +186,15 @@ fn run(
     join_groups(&local.plan);
     let mut options = StartOptions::default();
     match &process.recovery {
-        Recovery::None => {}
+        Recovery::None if local.plan.copies.is_empty() => {}
+        Recovery::None => {
+            // No worker may write before the targets have been asked.
+            let leader = local.clone();
+            let check = move || refuse_occupied(&leader).map(|()| Beginning::default());
+            if agree(worker, &local, check, step).is_none() {
+                return Ok(());
+            }
+        }
         Recovery::Replay(replay) => {
             let checkpoints = Checkpoints::for_reading(replay.store.clone(), replay.beginning.clone());
             local.mode = Mode::Replay(Arc::new(checkpoints), Arc::clone(replay));

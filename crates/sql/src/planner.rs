@@ -68,6 +68,8 @@ pub(crate) struct Query {
     pub fallback: Option<LogicalPlan>,
     /// The table that takes its rows.
     pub table: Rc<connector::Table>,
+    /// The columns of `table` that the INSERT leaves out. The plan has NULL in them.
+    pub omitted: Vec<usize>,
     /// True if `table` is a materialized view, which is served.
     pub serves: bool,
     /// The start of the INSERT in the text.
@@ -99,6 +101,7 @@ impl Query {
             plan,
             fallback: None,
             table: Rc::new(table),
+            omitted: Vec::new(),
             serves: false,
             at,
             printed: true,
@@ -133,6 +136,8 @@ pub(crate) struct Target {
     /// True if it is a materialized view.
     pub serves: bool,
     pub streams: Vec<Stream>,
+    /// What the INSERTs fill, by the indexes of their streams. Dead letters and late rows fill all columns.
+    pub fillings: BTreeMap<usize, tables::column_lists::Filling>,
     /// The ON CONFLICT of each INSERT that has one.
     pub on_conflict: Vec<OnConflict>,
     /// The start of the first INSERT into it.

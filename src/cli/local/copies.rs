@@ -20,6 +20,9 @@ pub fn find_obstacle(copy: &MirrorCopy, all: &[MirrorCopy]) -> Option<String> {
     let has_same = |other: &MirrorCopy, name: &str| {
         other.into.get(name).map(|option| &option.text) == copy.into.get(name).map(|option| &option.text)
     };
+    if copy.is_shared() {
+        return Some("its target is shared, so its own rows cannot be told from those of others".to_owned());
+    }
     let is_shared =
         all.iter().any(|other| other.sink != copy.sink && has_same(other, "table-name") && has_same(other, "url"));
     copy.comparison_obstacle().or_else(|| is_shared.then(|| "another mirror writes into the same copy".to_owned()))

@@ -239,6 +239,7 @@ fn run_version(
         && std::io::stderr().is_terminal()
         && !(std::io::stdout().is_terminal() && plan.sinks().any(|(_, sink)| sink.connector == "print"));
     let mirrors = if assignment.is_none() { plan.mirrors.clone() } else { Vec::new() };
+    let pipeline = plan.settings.name.clone();
     let explain = |error| catalogs::explain(error, &mirrors);
     let (workers, role) =
         join(arguments, assignment, &plan, attempt.as_ref(), address.as_deref(), live, &clock).map_err(explain)?;
@@ -325,7 +326,7 @@ fn run_version(
     let recorder = version.zip(store.clone()).map(record).transpose()?;
     let over = Arc::new(AtomicBool::new(false));
     if let Some(store) = store {
-        refused_copies::retry(if arguments.ask { &[] } else { &mirrors }, &store, running.control(), &clock)?;
+        refused_copies::retry(if arguments.ask { &[] } else { &mirrors }, pipeline, &store, running.control(), &clock)?;
         repairs::start(copies, &store, &running, &clock)?;
         let (run_control, over) = (running.control(), Arc::clone(&over));
         let listen = move || stop::listen(&store, &run_control, &|| over.load(Ordering::Acquire));

@@ -2,6 +2,8 @@
 
 use super::wire::{cell, cql_name, exact, intermediate, members, mismatch, parse_duration, put_cell, put_vint};
 use crate::database::convert::for_writing;
+use crate::database::keys::first_altered;
+use crate::database::mapping::Storage;
 use arrow::array::{
     Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryArray, BinaryBuilder, StructArray, UInt32Array,
 };
@@ -48,6 +50,30 @@ pub(super) fn encode(column: &ArrayRef, cql_type: &ColumnType) -> Result<BinaryA
         (DataType::List(_), ColumnType::Vector { typ, dimensions }) => vectors(column, typ, *dimensions),
         (DataType::Struct(_), _) => structs(column.as_struct(), cql_type),
         (arrow_type, _) => Err(mismatch(arrow_type, cql_type)),
+    }
+}
+
+/// The first of the `values` of a key that `cql_type` would [change](crate::database::keys).
+pub(super) fn first_altered_key(values: &ArrayRef, cql_type: &ColumnType) -> Option<usize> {
+    use CollectionType::{List, Set};
+    match (values.data_type(), cql_type) {
+        (DataType::Timestamp(..), _) => {
+            first_altered(values, &Storage::Scalar(values.data_type().clone()), TIMESTAMP_DIGITS.into())
+        }
+        (_, ColumnType::Native(NativeType::Float)) => first_altered(values, &Storage::Scalar(DataType::Float32), 0),
+        (_, ColumnType::Native(NativeType::Varint | NativeType::Decimal)) => {
+            first_altered(values, &Storage::Numeric, 0)
+        }
+        (DataType::List(_), ColumnType::Collection { typ: List(element) | Set(element), .. }) => {
+            let is_altered = |list: ArrayRef| first_altered_key(&list, element).is_some();
+            values.as_list::<i32>().iter().position(|list| list.is_some_and(is_altered))
+        }
+        (DataType::Struct(fields), _) => {
+            let members = members(fields, cql_type).ok()?;
+            let mut parts = values.as_struct().columns().iter().zip(members);
+            parts.find_map(|(part, (_, cql_type))| first_altered_key(part, cql_type))
+        }
+        _ => None,
     }
 }
 

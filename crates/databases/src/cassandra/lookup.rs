@@ -124,7 +124,7 @@ impl Session {
         };
         let (mut rows, mut paging) = (Vec::new(), PagingState::start());
         loop {
-            let parameters = Parameters { columns: &columns, row: 0, unset_nulls: false };
+            let parameters = Parameters { columns: &columns, row: 0, unset_nulls: false, list: "" };
             let (page, next) =
                 self.client.session.execute_single_page(&self.query, parameters, paging).await.map_err(error_of)?;
             for row in page.into_rows_result().map_err(unreadable)?.rows::<ColumnIterator>().map_err(unreadable)? {

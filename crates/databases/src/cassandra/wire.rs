@@ -3,6 +3,7 @@
 use crate::database::convert::misfits;
 use arrow::array::{Array, ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, Fields, TimeUnit};
+use highwater_connector::column_lists::fills;
 use highwater_core::batch::type_name;
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::same_name;
@@ -24,15 +25,17 @@ pub(super) struct Parameters<'a> {
     pub(super) row: usize,
     /// True if NULL leaves a column as it is, instead of writing a tombstone.
     pub(super) unset_nulls: bool,
+    /// The same for the columns that this column list omits.
+    pub(super) list: &'a str,
 }
 
 impl SerializeRow for Parameters<'_> {
     fn serialize(&self, _: &RowSerializationContext<'_>, writer: &mut RowWriter) -> Result<(), SerializationError> {
-        for column in self.columns {
+        for (index, column) in self.columns.iter().enumerate() {
             let out = writer.make_cell_writer();
             match cell(column, self.row) {
                 Some(value) => out.set_value(value).map_err(SerializationError::new)?,
-                None if self.unset_nulls => out.set_unset(),
+                None if self.unset_nulls || !fills(self.list, index) => out.set_unset(),
                 None => out.set_null(),
             };
         }

@@ -8,6 +8,7 @@ use super::wire::{Parameters, cell};
 use arrow::array::{AsArray, BinaryArray, new_empty_array};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use highwater_connector::chunks::{deletions, newest};
+use highwater_connector::column_lists::{COLUMN_LIST, lists_of};
 use highwater_connector::idempotent::Writer;
 use highwater_connector::key_text::describe_key;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
@@ -38,6 +39,8 @@ pub(super) struct SinkTable {
     pub(super) schema: SchemaRef,
     /// The columns of the PRIMARY KEY; none if rows are only added.
     pub(super) key: Vec<usize>,
+    /// See [`SinkInput::column_lists`](highwater_connector::SinkInput::column_lists).
+    pub(super) column_lists: Vec<String>,
     pub(super) ttl_seconds: Option<u64>,
     pub(super) batch_rows: usize,
 }
@@ -83,6 +86,8 @@ struct Chunk {
     /// Bind values of the `DELETE`: the timestamp, then the key.
     deletes: Vec<BinaryArray>,
     unset_nulls: bool,
+    /// The column list of records that have none of their own.
+    list: String,
 }
 
 impl Chunk {
@@ -99,9 +104,11 @@ impl Chunk {
     async fn send(&self, rows: &[usize]) -> Result<(), ExecutionError> {
         let is_deletion = deletions(&self.records, self.inserts.len() - 1);
         let statement = |row: &usize| if is_deletion(*row) { &self.delete } else { &self.insert };
+        let lists = lists_of(&self.records);
         let parameters = |row: &usize| {
             let columns = if is_deletion(*row) { &self.deletes } else { &self.inserts };
-            Parameters { columns, row: *row, unset_nulls: self.unset_nulls }
+            let list = lists.map_or(self.list.as_str(), |lists| lists.value(*row));
+            Parameters { columns, row: *row, unset_nulls: self.unset_nulls, list }
         };
         if let [row] = rows {
             return self.session.execute_unpaged(statement(row), parameters(row)).await.map(drop);
@@ -150,11 +157,15 @@ impl RowWriter {
             inserts: (0..count).map(column).chain([times.clone()]).collect(),
             deletes: [times].into_iter().chain(self.key.iter().copied().map(column)).collect(),
             unset_nulls: self.table.key.is_empty(),
+            list: self.table.column_lists.first().cloned().unwrap_or_default(),
         })
     }
 
     fn write_chunk(&self, chunk: &Arc<Chunk>) -> Result<Vec<(usize, Error)>> {
-        let rows: Vec<usize> = newest(&chunk.records, &self.key)?.into_iter().map(|row| row as usize).collect();
+        // A record replaces only those with its column list. The timestamps order the others.
+        let list = chunk.records.schema_ref().index_of(COLUMN_LIST).ok();
+        let key = Vec::from_iter(self.key.iter().copied().chain(list));
+        let rows: Vec<usize> = newest(&chunk.records, &key)?.into_iter().map(|row| row as usize).collect();
         let rejected = self.send_all(chunk, self.batches(chunk, &rows))?;
         // a batch is rejected as a whole, so its rows are tried one by one
         let rejected = self.send_all(chunk, rejected.iter().flat_map(|(rows, _)| rows.chunks(1)).collect())?;

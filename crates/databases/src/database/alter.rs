@@ -7,7 +7,7 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::declared::same_name;
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::{info, warn};
+use tracing::info;
 
 /// Time limit for a statement, which may rewrite a large table.
 pub const ALTER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -39,8 +39,14 @@ pub trait Ddl {
     fn allow_null_clause(&self, column: &ExistingColumn) -> String;
     /// None if `table` has no primary key.
     fn drop_key_clause(&mut self, table: &str) -> Result<Option<String>>;
-    /// The columns of the primary key of `table`.
+    /// The columns of the primary key of `table`; none for a key that only numbers the rows.
     fn key_columns(&mut self, table: &str) -> Result<Vec<String>>;
+    /// The clause after which `table` takes any values in its columns, and can still be written. None if it does already.
+    fn suspend_key_clause(&mut self, table: &str) -> Result<Option<String>>;
+    /// True if a table can be altered in the transaction that writes it.
+    fn alters_in_transactions(&self) -> bool;
+    /// The name of a table in which a deletion from `table` deletes or changes rows, by a foreign key.
+    fn find_cascade(&mut self, table: &str) -> Result<Option<String>>;
     /// The statement that drops the index of `table` whose name begins with `prefix`; none if there is no such index.
     fn drop_index_statement(&mut self, table: &str, prefix: &str) -> Result<Option<String>>;
 }
@@ -56,21 +62,31 @@ pub struct Alterer {
 }
 
 impl Alterer {
-    /// Gives the table the wanted key, whose rows are about to be replaced. If they do not fit it, the table only loses its present key.
-    pub fn begin_key_change(&self) -> Result<()> {
-        self.apply(&[SchemaChange::ChangeKey, SchemaChange::ReplaceRows])
+    /// Gives the table the wanted key, if its old rows fit that. Otherwise it returns the statements that do so in the transaction which
+    /// replaces the rows, if the database allows that. If not, rows are deleted and inserted meanwhile, which fails a sink that `merges_rows`.
+    pub fn begin_key_change(&self, merges_rows: bool) -> Result<Option<String>> {
+        self.alter(&[SchemaChange::ChangeKey, SchemaChange::ReplaceRows], |table| {
+            table.merges_rows = merges_rows;
+            table.apply(&SchemaChange::ChangeKey)?;
+            let statements = if table.ddl.alters_in_transactions() { table.key_statements()? } else { Vec::new() };
+            Ok((!statements.is_empty()).then(|| statements.join("; ")))
+        })
     }
 
     /// Adds the key that [`Alterer::begin_key_change`] has left out, if the rows fit it now. Returns true if it is still to be added.
     pub fn complete_key_change(&self) -> Result<bool> {
-        self.alter(&[], |table| table.complete_key())
+        self.alter(&[], |table| match table.key_statements()?.into_iter().try_for_each(|text| table.run(text)) {
+            Err(error) if error.kind() == ErrorKind::Data => Ok(true),
+            completed => completed.map(|()| false),
+        })
     }
 
     fn alter<T>(&self, changes: &[SchemaChange], work: impl FnOnce(&mut Alteration) -> Result<T>) -> Result<T> {
         let mut ddl = (self.connect)()?;
         let place = ddl.place();
         let existing = ddl.columns(&self.table).map_err(|error| error.within(&place))?;
-        let mut table = Alteration { ddl, table: &self.table, wanted: &self.wanted, changes, existing };
+        let mut table =
+            Alteration { ddl, table: &self.table, wanted: &self.wanted, changes, existing, merges_rows: false };
         work(&mut table).map_err(|error| error.within(place))
     }
 }
@@ -87,6 +103,8 @@ struct Alteration<'a> {
     wanted: &'a Creation,
     changes: &'a [SchemaChange],
     existing: Vec<ExistingColumn>,
+    /// True if different INSERTs fill the columns of a row.
+    merges_rows: bool,
 }
 
 impl Alteration<'_> {
@@ -99,11 +117,21 @@ impl Alteration<'_> {
                 self.run(format!("DROP TABLE IF EXISTS {}", self.ddl.quote_table(other)?))
             }
             _ if self.existing.is_empty() => Ok(()),
-            SchemaChange::DeleteRows => self.run(format!("DELETE FROM {}", self.ddl.quote_table(self.table)?)),
+            SchemaChange::DeleteRows => {
+                self.refuse_cascade()?;
+                self.run(format!("DELETE FROM {}", self.ddl.quote_table(self.table)?))
+            }
             SchemaChange::ChangeKey if self.changes.contains(&SchemaChange::ReplaceRows) => {
                 self.change_key_of_old_rows()
             }
             SchemaChange::ChangeKey => self.change_key(!self.changes.contains(&SchemaChange::DeleteRows)),
+            // A column of the old key stays NOT NULL until that key is dropped.
+            SchemaChange::AllowNull(name)
+                if self.changes.contains(&SchemaChange::ReplaceRows)
+                    && self.ddl.key_columns(self.table)?.iter().any(|old| same_name(old, name)) =>
+            {
+                Ok(())
+            }
             SchemaChange::ClearColumn(name) => self.clear_column(name),
             // The type of a column may depend on whether it is in the key, so both change together.
             SchemaChange::ChangeType(_) | SchemaChange::WidenColumn(_)
@@ -213,23 +241,21 @@ impl Alteration<'_> {
         self.alter((!clauses.is_empty()).then(|| clauses.join(", ")))
     }
 
-    /// Changes the key of a table that keeps its rows until they are replaced. They may have duplicates or NULL in the new key. Then it has
-    /// no key meanwhile, because MySQL cannot alter a table inside the transaction that replaces them.
+    /// Changes the key of a table that keeps its rows until they are replaced. They may have duplicates or NULL in the new key.
     fn change_key_of_old_rows(&mut self) -> Result<()> {
         let old_key = self.ddl.key_columns(self.table)?;
-        let key = self.wanted.key();
-        let is_same = old_key.len() == key.len() && key.iter().all(|new| old_key.iter().any(|old| same_name(old, new)));
+        let is_same = self.is_wanted_key(&old_key);
         let drop_key = self.ddl.drop_key_clause(self.table)?;
 
         let retyped = self.retyped_columns();
-        let mut clauses = Vec::from_iter(drop_key.clone().filter(|_| !is_same));
+        let mut clauses = Vec::from_iter(drop_key.filter(|_| !is_same));
         clauses.extend(retyped.iter().filter_map(|name| self.conversion_clause(name, true)));
         clauses.extend((!is_same).then(|| format!("ADD PRIMARY KEY ({})", self.key_list())));
         match self.alter((!clauses.is_empty()).then(|| clauses.join(", "))) {
-            Err(error) if error.kind() == ErrorKind::Data => self.leave_without_key(drop_key, &retyped)?,
+            Err(error) if error.kind() == ErrorKind::Data => self.postpone_key(&old_key, &retyped)?,
             altered => altered?,
         }
-        old_key.into_iter().try_for_each(|name| self.alter(self.column_clause(&SchemaChange::AllowNull(name))))
+        old_key.into_iter().try_for_each(|name| self.apply(&SchemaChange::AllowNull(name)))
     }
 
     /// The columns that need another type, by a migration or for their place in the key.
@@ -246,14 +272,32 @@ impl Alteration<'_> {
         self.wanted.names().filter(is_retyped).map(str::to_owned).collect()
     }
 
-    fn leave_without_key(&mut self, drop_key: Option<String>, retyped: &[String]) -> Result<()> {
-        match self.alter(drop_key) {
-            Err(error) if error.kind() != ErrorKind::Unavailable => {
-                warn!("{error}; so the table is emptied for its new key, before it gets its new rows");
-                self.apply(&SchemaChange::DeleteRows)?;
-                return self.change_key(false);
+    /// Prepares a table whose rows do not fit the new key or types. It keeps its `old_key` if that can be changed together with the rows.
+    fn postpone_key(&mut self, old_key: &[String], retyped: &[String]) -> Result<()> {
+        let is_same = self.is_wanted_key(old_key);
+        let is_dropped = |name: &String| self.changes.contains(&SchemaChange::DropColumn(name.clone()));
+        let mut keeps_key =
+            (is_same || self.ddl.alters_in_transactions()) && !old_key.is_empty() && !old_key.iter().any(is_dropped);
+        for name in retyped.iter().filter(|name| old_key.iter().any(|old| same_name(old, name))) {
+            match self.alter(self.conversion_clause(name, true).filter(|_| keeps_key)) {
+                Err(error) if error.kind() == ErrorKind::Data => keeps_key = false,
+                converted => converted?,
             }
-            dropped => dropped?,
+        }
+        if is_same && keeps_key {
+            return retyped.iter().try_for_each(|name| self.convert(name));
+        }
+
+        self.refuse_cascade()?;
+        if self.merges_rows && !self.ddl.alters_in_transactions() {
+            return Err(Error::invalid(
+                "its rows do not fit the new key, which its INSERTs need to fill different columns",
+            )
+            .help("delete the table's rows"));
+        }
+        if !keeps_key {
+            let clause = self.ddl.suspend_key_clause(self.table)?;
+            self.alter(clause)?;
         }
         retyped.iter().try_for_each(|name| self.convert(name))?;
         if self.ddl.drop_index_statement(self.table, NEXT_KEY)?.is_some() {
@@ -265,16 +309,33 @@ impl Alteration<'_> {
         self.run(format!("CREATE INDEX {NEXT_KEY}_{} ON {table} ({})", &digest[..8], self.key_list()))
     }
 
-    /// Returns true if the table goes on without its key.
-    fn complete_key(&mut self) -> Result<bool> {
-        let Some(drop_index) = self.ddl.drop_index_statement(self.table, NEXT_KEY)? else { return Ok(false) };
-        if self.ddl.drop_key_clause(self.table)?.is_none() {
-            match self.alter(Some(format!("ADD PRIMARY KEY ({})", self.key_list()))) {
-                Err(error) if error.kind() == ErrorKind::Data => return Ok(true),
-                added => added?,
-            }
+    /// The statements that give the table its postponed key; none if it waits for none.
+    fn key_statements(&mut self) -> Result<Vec<String>> {
+        let Some(drop_index) = self.ddl.drop_index_statement(self.table, NEXT_KEY)? else { return Ok(Vec::new()) };
+        let old_key = self.ddl.key_columns(self.table)?;
+        if self.is_wanted_key(&old_key) {
+            return Ok(vec![drop_index]);
         }
-        self.run(drop_index).map(|()| false)
+        let mut clauses = Vec::from_iter(self.ddl.drop_key_clause(self.table)?);
+        clauses.push(format!("ADD PRIMARY KEY ({})", self.key_list()));
+        clauses.extend(old_key.into_iter().filter_map(|name| self.column_clause(&SchemaChange::AllowNull(name))));
+        Ok(vec![format!("ALTER TABLE {} {}", self.ddl.quote_table(self.table)?, clauses.join(", ")), drop_index])
+    }
+
+    /// Fails if deleting all rows of the table would delete or change those of another.
+    fn refuse_cascade(&mut self) -> Result<()> {
+        let Some(other) = self.ddl.find_cascade(self.table)? else { return Ok(()) };
+        let table = self.ddl.quote_table(self.table)?;
+        if !self.ddl.finds(&format!("SELECT 1 FROM {table} LIMIT 1"))? {
+            return Ok(());
+        }
+        Err(Error::invalid(format!("all its rows have to be deleted, and that would cascade into table {other}"))
+            .help("drop the foreign key of that table, or delete the rows yourself"))
+    }
+
+    fn is_wanted_key(&self, columns: &[String]) -> bool {
+        let key = self.wanted.key();
+        columns.len() == key.len() && key.iter().all(|new| columns.iter().any(|old| same_name(old, new)))
     }
 
     fn key_list(&self) -> String {

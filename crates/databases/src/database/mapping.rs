@@ -8,6 +8,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::compute::nullif;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field, Float32Type, Float64Type, SchemaRef};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use highwater_connector::column_lists::{fills, lists_of};
 use highwater_core::batch::variant::{is_variant, json_texts, variants_as_json};
 use highwater_core::batch::{Batch, from_arrow, type_name};
 use highwater_core::error::{Error, Result, nearest};
@@ -33,6 +34,8 @@ pub struct Dialect {
     pub type_of: fn(&DataType, usize) -> String,
     /// The numeric type with the most digits on both sides of the point.
     pub widest_number: &'static str,
+    /// What a column needs to tell all texts apart, for advice.
+    pub exact_text: &'static str,
     /// The clause of ALTER TABLE that gives a column another type.
     pub retype_clause: fn(&Column, &str) -> String,
 }
@@ -147,7 +150,7 @@ fn too_long(texts: &ArrayRef, most: usize) -> Vec<Misfit> {
 }
 
 /// The rows of floating-point `values` whose shortest text, which is what a database gets, has more than `scale` digits after the point.
-fn too_many_digits(values: &ArrayRef, scale: i8) -> impl Iterator<Item = usize> {
+pub fn too_many_digits(values: &ArrayRef, scale: i8) -> impl Iterator<Item = usize> {
     let text = move |row| match values.data_type() {
         DataType::Float32 => Some(values.as_primitive::<Float32Type>().value(row).to_string()),
         DataType::Float64 => Some(values.as_primitive::<Float64Type>().value(row).to_string()),
@@ -229,6 +232,15 @@ impl Mapping {
             .help(format!("{docs} lists which types go together"))
     }
 
+    /// The columns of the key whose texts the server stores as they come. It may still take two of them for equal.
+    pub fn text_keys(&self) -> impl Iterator<Item = usize> {
+        self.key.iter().copied().filter(|index| {
+            let Column { storage, base, .. } = &self.columns[*index];
+            let is_text = matches!(storage, Storage::Text(_)) || base.ends_with("citext") || base == "longtext";
+            is_text && *self.schema.field(*index).data_type() == DataType::Utf8
+        })
+    }
+
     /// True if no key is declared, or one of the `unique` keys has its columns.
     pub fn has_key_among(&self, unique: &[Vec<String>]) -> bool {
         let is_key = |index: &Vec<String>| {
@@ -254,8 +266,12 @@ impl Mapping {
     /// Refuses rows that the server would refuse or change, as far as the column definitions show. `advise` gets the error for a value
     /// that does not fit its column's type, and the index of that column.
     pub fn check(&self, rows: &Batch, advise: impl Fn(Error, usize) -> Error) -> Result<()> {
+        let lists = lists_of(rows);
         for (place, (column, values)) in self.columns.iter().zip(rows.columns()).enumerate() {
-            let null = values.nulls().filter(|_| column.is_not_null).and_then(|nulls| nulls.iter().position(|is| !is));
+            let is_null =
+                |row: &usize| values.is_null(*row) && lists.is_none_or(|lists| fills(lists.value(*row), place));
+            let null =
+                (column.is_not_null && values.null_count() > 0).then(|| (0..values.len()).find(is_null)).flatten();
             let null =
                 null.map(|row| (row, format!("it is NULL, but the column is NOT NULL in {}", self.dialect.name)));
             let refusal = |(row, reason): Misfit| {

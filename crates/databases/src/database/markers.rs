@@ -232,7 +232,7 @@ pub(super) fn find_markers(
 }
 
 /// Each incarnation and sink among the markers with this `condition`, with its newest checkpoint.
-fn read_newest(
+pub(super) fn read_newest(
     connection: &mut dyn Connection,
     progress: &str,
     condition: &str,

@@ -124,7 +124,7 @@ pub fn refuse_texts_as_numbers(table: &str, mapping: &Mapping, creation: &Creati
 }
 
 /// True if `text` is a number of the kind that `storage` holds, and no code with a plus sign or leading zeros.
-fn is_number(text: &str, storage: &Storage) -> bool {
+pub fn is_number(text: &str, storage: &Storage) -> bool {
     let is_code = matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..]);
     let is_whole = matches!(storage, Storage::Scalar(stored) if stored.is_integer());
     !is_code && text.trim().parse::<f64>().is_ok_and(|number| !is_whole || number.fract() == 0.0)

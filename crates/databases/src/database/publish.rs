@@ -8,8 +8,8 @@
 //! | A row stays [blocked](super::write) | The other rows commit, and the markers stay before its checkpoint. | The table is held back before that checkpoint. |
 //! | A checkpoint is too large for the server | The markers move with the last of several transactions. | Each transaction records how many rows are written. |
 
-use super::connection::Connect;
 use super::connection::watch::Watch;
+use super::connection::{Connect, Target};
 use super::markers::{Marker, Markers, PARTIAL};
 use super::records::{Origin, Records, conform};
 use super::replacement::delete_old_rows;
@@ -195,18 +195,22 @@ impl DatabasePublisher {
         let first = attempt.pending.iter().find(|(_, shard)| self.shards[*shard].table == table);
         let records = first.and_then(|(epoch, shard)| attempt.backlog.records(*epoch, *shard).next()).transpose()?;
         let changed = if records.as_ref().is_some_and(begins_replacement) {
-            alterer.begin_key_change()
+            alterer.begin_key_change(writer.definition.column_lists.len() > 1)
         } else {
-            alterer
-                .complete_key_change()
+            let is_pending = alterer.complete_key_change();
+            is_pending
                 .map(|is_pending| writer.definition.awaits_key.store(is_pending, Ordering::Relaxed))
+                .map(|()| None)
         };
         match changed {
             Err(error) if writer.may_set_aside && error.kind() != ErrorKind::Unavailable => {
                 self.writer.tables[table].target = Err(error);
                 Ok(())
             }
-            changed => changed.and_then(|()| self.with_reconnect(|publisher| publisher.writer.refresh(&[table]))),
+            changed => {
+                self.writer.tables[table].key_change = changed?;
+                self.with_reconnect(|publisher| publisher.writer.refresh(&[table]))
+            }
         }
     }
 
@@ -357,7 +361,7 @@ impl DatabasePublisher {
     /// If `records` begin with a [replacement](highwater_connector::replacement), deletes the old rows of `table`, and returns the rest.
     fn after_replacement(&mut self, table: usize, records: Records, attempt: &Attempt) -> Result<Records> {
         let writer = &mut self.writer.tables[table];
-        let Some(target) = writer.target.as_ref().ok().filter(|_| begins_replacement(&records.rows)) else {
+        let Some(target) = writer.target.as_ref().ok().filter(|_| begins_replacement(&records.rows)).cloned() else {
             return Ok(records);
         };
         let (connection, definition) = (self.writer.connection.as_mut(), writer.definition.as_ref());
@@ -373,15 +377,22 @@ impl DatabasePublisher {
         });
 
         connection.run("SAVEPOINT replacement")?;
-        match delete_old_rows(connection, definition, target, new) {
-            Ok(()) => fail::point("publish.emptied")?,
+        let key_change = writer.key_change.take();
+        let deleted = delete_old_rows(connection, definition, &target, new);
+        match deleted.and_then(|()| key_change.as_ref().map_or(Ok(()), |statements| connection.alter(statements))) {
+            Ok(()) => {
+                if key_change.is_some() {
+                    writer.target = Ok(Arc::new(Target { lacks_key: false, ..Target::clone(&target) }));
+                }
+                fail::point("publish.emptied")?;
+            }
             // The repair of a copy deletes the rows that its table lacks.
             Err(error) if writer.may_set_aside && matches!(error.kind(), ErrorKind::Data | ErrorKind::Invalid) => {
                 connection.run("ROLLBACK TO SAVEPOINT replacement")?;
                 writer.refused.push((origin, error));
             }
             Err(error) => {
-                return Err(error.about("its old rows cannot be deleted").within(definition.place(connection)));
+                return Err(error.about("its old rows cannot be replaced").within(definition.place(connection)));
             }
         }
         Ok(records.slice(1, records.count()))

@@ -1,4 +1,5 @@
-//! Finds the values that a server would round or cut without an error. Other sinks may do that, but the copy of a mirror must not.
+//! Finds the values that a server would round or cut without an error. It may do that only where the table's owner has chosen the type,
+//! and never in a [key](super::keys) or in the copy of a mirror.
 
 use super::convert::misfit;
 use super::mapping::{Column, Mapping, Storage};
@@ -7,17 +8,14 @@ use arrow::datatypes::{DataType, Float64Type, Time64MicrosecondType, TimeUnit, T
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 
-/// Fails if a column of `mapping` would keep only a part of a value in `rows`.
-pub fn refuse_rounding(mapping: &Mapping, rows: &Batch) -> Result<()> {
-    for (column, values) in mapping.columns.iter().zip(rows.columns()) {
-        let digits = second_digits(column).unwrap_or(mapping.dialect.second_digits);
-        if let Some(row) = first_rounded(values, &column.storage, digits) {
-            let (_, reason) = misfit(values, row, &column.type_name);
-            let message = format!("{}: column \"{}\": {reason}", mapping.describe(rows, row), column.name);
-            return Err(Error::data(message).help("give the column of the copy a wider type"));
-        }
-    }
-    Ok(())
+/// Fails if column `index` of `mapping` would keep only a part of a value in `rows`.
+pub fn refuse_rounding(mapping: &Mapping, index: usize, rows: &Batch) -> Result<()> {
+    let column = &mapping.columns[index];
+    let values = rows.column(index);
+    let digits = second_digits(column).unwrap_or(mapping.dialect.second_digits);
+    let Some(row) = first_rounded(values, &column.storage, digits) else { return Ok(()) };
+    let (_, reason) = misfit(values, row, &column.type_name);
+    Err(Error::data(format!("{}: column \"{}\": {reason}", mapping.describe(rows, row), column.name)))
 }
 
 /// The digits of a second that a type such as `datetime(3)` names.
@@ -26,7 +24,7 @@ pub fn second_digits(column: &Column) -> Option<u32> {
 }
 
 /// The first of `values` that `storage` would change, if its times have `digits` digits of a second.
-fn first_rounded(values: &ArrayRef, storage: &Storage, digits: u32) -> Option<usize> {
+pub fn first_rounded(values: &ArrayRef, storage: &Storage, digits: u32) -> Option<usize> {
     use DataType as T;
     let first =
         |is_rounded: &dyn Fn(usize) -> bool| (0..values.len()).find(|row| values.is_valid(*row) && is_rounded(*row));

@@ -4,9 +4,8 @@
 //! Rows that are written as they come leave on another thread, an epoch or more in a transaction. If it is not
 //! known whether a transaction was committed, it is repeated.
 
-use super::alter::Alterer;
 use super::at_start;
-use super::connection::{Connect, Definition, Target};
+use super::connection::{Connect, Connection, Definition, Target};
 use super::folded_keys::FoldedKeys;
 use super::login::is_of_connection;
 use super::markers;
@@ -15,15 +14,15 @@ use super::records::{Origin, Records};
 use super::tables::Tables;
 use super::write::TableWriter;
 use super::writer::Writer;
-use arrow::array::{AsArray, BooleanArray, Int64Array};
+use arrow::array::{AsArray, BooleanArray, Int64Array, StringArray};
 use arrow::compute::filter_record_batch;
-use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
+use arrow::datatypes::{Int64Type, SchemaRef};
 use highwater_connector::background::BackgroundShard;
+use highwater_connector::column_lists::take_lists;
 use highwater_connector::delay::Delay;
 use highwater_connector::groups::{GroupMember, GroupPublisher, GroupShard, SingleShard};
 use highwater_connector::markers::{FoundMarker, MarkerSearch};
 use highwater_connector::probe::Probe;
-use highwater_connector::request_size::RequestSize;
 use highwater_connector::schema_change::Evolution;
 use highwater_connector::{Changes, Context, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
 use highwater_core::batch::WEIGHT;
@@ -35,8 +34,6 @@ use std::sync::{Arc, OnceLock};
 
 /// Asks the server about a table, over a connection of its own. It creates nothing.
 pub trait Inspector: Send + Sync {
-    /// True if the table exists and has rows.
-    fn has_rows(&self) -> Result<bool>;
     /// See [`Sink::probe`].
     fn probe(&self, definition: &Definition, probe: &mut Probe);
 }
@@ -57,35 +54,14 @@ pub struct TableSink {
 }
 
 impl TableSink {
-    /// The sink of `connector` for `table`, which the server calls `name`. The server is not contacted yet.
+    /// The sink of `connector` for `table`. The server is not contacted yet.
     pub fn new(
         connector: &'static str,
         table: &Table,
-        name: &str,
-        progress: Option<&str>,
+        definition: Definition,
         connect: Connect,
         inspector: Box<dyn Inspector>,
-        alterer: Option<Alterer>,
     ) -> Self {
-        // a deletion has the old row, regardless of the columns' nullability
-        let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
-        let mut fields: Vec<Field> = table.schema.fields().iter().map(nullable).collect();
-        if !table.primary_key.is_empty() {
-            fields.push(Field::new(WEIGHT, DataType::Int64, false));
-        }
-        let definition = Definition {
-            name: name.to_owned(),
-            progress: progress.map(str::to_owned),
-            schema: Arc::clone(&table.schema),
-            key: table.primary_key.clone(),
-            records: Arc::new(Schema::new(fields)),
-            alterer,
-            request_size: RequestSize::new(usize::MAX),
-            answers: 0.into(),
-            is_copy: false.into(),
-            is_resumed: false.into(),
-            awaits_key: false.into(),
-        };
         let login = table.options.all().filter(|(name, _)| is_of_connection(name));
         TableSink {
             connector,
@@ -109,6 +85,23 @@ impl TableSink {
         let (tables, table) = self.tables();
         at_start(context.clock.as_ref(), || tables.prepare(*table, &context.clock))
     }
+
+    /// True if the table has the comment of this copy, or if a `pipeline` of this name has published to it.
+    fn is_own_copy(&self, connection: &mut dyn Connection, pipeline: Option<&str>) -> Result<bool> {
+        let table = self.definition.as_ref();
+        let comment = connection.comments(&[table])?.remove(0);
+        if table.copy_comment.get().is_some_and(|own| comment.contains(own)) {
+            return Ok(true);
+        }
+        let Some(pipeline) = pipeline else { return Ok(false) };
+        let progress = connection.presumed_progress_table(table)?;
+        let condition = format!("pipeline = {}", connection.literal(pipeline));
+        match markers::read_newest(connection, &progress, &condition) {
+            // There is no progress table.
+            Err(error) if error.kind() == ErrorKind::Invalid => Ok(false),
+            found => Ok(found?.iter().any(|(_, sink, _)| *sink == table.sink)),
+        }
+    }
 }
 
 impl Sink for TableSink {
@@ -121,6 +114,10 @@ impl Sink for TableSink {
     }
 
     fn deletes_by_key_alone(&self) -> bool {
+        true
+    }
+
+    fn keeps_omitted_columns(&self) -> bool {
         true
     }
 
@@ -162,7 +159,19 @@ impl Sink for TableSink {
     }
 
     fn has_rows(&self, _context: &Context) -> Result<bool> {
-        self.inspector.has_rows()
+        let mut connection = (self.connect)()?;
+        connection.has_rows(&self.definition).map_err(|error| error.within(self.definition.place(connection.as_ref())))
+    }
+
+    fn has_rows_of_others(&self, pipeline: Option<&str>, context: &Context) -> Result<bool> {
+        let mut has_others = false;
+        self.tables().0.with_connection_at_start(context.clock.as_ref(), |mut connection| {
+            let place = self.definition.place(connection.as_ref());
+            has_others = connection.has_rows(&self.definition).map_err(|error| error.within(&place))?
+                && !self.is_own_copy(connection.as_mut(), pipeline).map_err(|error| error.within(&place))?;
+            Ok(connection)
+        })?;
+        Ok(has_others)
     }
 
     fn probe(&self, probe: &mut Probe) {
@@ -255,8 +264,8 @@ impl GroupMember for TableSink {
         }
     }
 
-    fn mark_as_copy(&self) {
-        self.definition.is_copy.store(true, Ordering::Relaxed);
+    fn mark_as_copy(&self, pipeline: &str) {
+        self.definition.copy_comment.get_or_init(|| format!("Highwater writes this copy in pipeline {pipeline}."));
     }
 
     fn unchecked_stager(&self, shard: usize, context: &Context) -> Result<Option<Box<dyn Stager>>> {
@@ -267,7 +276,7 @@ impl GroupMember for TableSink {
         {
             return Err(error);
         }
-        Ok(Some(Box::new(UncheckedStager(self.records()))))
+        Ok(Some(Box::new(UncheckedStager(Arc::clone(&self.definition)))))
     }
 
     fn group_publisher(&self, shards: &[GroupShard], context: &Context) -> Result<Box<dyn GroupPublisher>> {
@@ -295,18 +304,24 @@ impl GroupMember for TableSink {
     }
 }
 
-/// Turns rows into records with these columns.
-struct UncheckedStager(SchemaRef);
+/// Turns rows into the records of this table.
+struct UncheckedStager(Arc<Definition>);
 
 impl Stager for UncheckedStager {
-    fn stage(&mut self, rows: Batch) -> Result<Batch> {
+    fn stage(&mut self, mut rows: Batch) -> Result<Batch> {
+        let Definition { schema, key, column_lists, records, .. } = self.0.as_ref();
         let count = rows.num_rows();
+        let lists = take_lists(&mut rows);
         let mut columns = rows.columns().to_vec();
         // without deletions there is no weight
-        if columns.len() < self.0.fields().len() {
+        if !key.is_empty() && columns.len() == schema.fields().len() {
             columns.push(Arc::new(Int64Array::from(vec![1; count])));
         }
-        batch_of(Arc::clone(&self.0), columns, count)
+        // A record has its list even if all have the same, because a later definition may publish it.
+        if let Some(list) = column_lists.first() {
+            columns.push(lists.unwrap_or_else(|| Arc::new(StringArray::from_iter_values(vec![list; count]))));
+        }
+        batch_of(Arc::clone(records), columns, count)
     }
 }
 
@@ -321,11 +336,15 @@ struct CheckedStager {
 impl Stager for CheckedStager {
     fn stage(&mut self, rows: Batch) -> Result<Batch> {
         let definition = self.tables.definition(self.table);
-        let records = UncheckedStager(Arc::clone(&definition.records)).stage(rows)?;
-        // a deletion needs only the key
+        let records = UncheckedStager(Arc::clone(definition)).stage(rows)?;
         let insertions = insertions(&records)?;
-        if definition.check(&self.target, &insertions).is_err() {
-            self.tables.check_present(self.table, &insertions, self.clock.as_ref())?;
+        let check = |target: &Target| {
+            definition.check(target, &insertions)?;
+            // a deletion needs only the key
+            if insertions.num_rows() < records.num_rows() { definition.check_keys(target, &records) } else { Ok(()) }
+        };
+        if check(&self.target).is_err() {
+            self.tables.check_present(self.table, check, self.clock.as_ref())?;
         }
         Ok(records)
     }

@@ -1,14 +1,13 @@
 //! What the sinks of one database share in a process: the descriptions of their tables, connections, threads, and the watch for locks.
 
+use super::at_start;
 use super::connection::watch::Watch;
 use super::connection::{Connect, Connection, Definition, Target};
 use super::widening::follow_definitions;
 use highwater_connector::threads::{SharedThread, ThreadPool};
-use highwater_core::batch::Batch;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_core::time::Clock;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ pub(super) struct Tables {
     connect: Connect,
     definitions: Vec<Arc<Definition>>,
     descriptions: Mutex<Vec<Option<Description>>>,
-    /// The connections of at-least-once shards that are not writing now.
+    /// The connections of at-least-once shards that are not writing now, or the one that has looked at the tables before the start.
     idle: Mutex<Vec<Box<dyn Connection>>>,
     threads: ThreadPool,
     pub watch: Arc<Watch>,
@@ -72,7 +71,7 @@ impl Tables {
         if is_due(&table) {
             let due = Vec::from_iter((0..descriptions.len()).filter(is_due));
             let definitions = Vec::from_iter(due.iter().map(|index| self.definitions[*index].as_ref()));
-            let mut connection = (self.connect)()?;
+            let mut connection = self.idle_or_new()?;
             let watched = self.watch.begin(connection.as_ref(), self.definitions.clone(), clock);
             let targets = prepare_all(connection.as_mut(), &definitions);
             let targets = targets.and_then(|targets| follow_definitions(connection.as_mut(), &definitions, targets));
@@ -87,12 +86,12 @@ impl Tables {
         descriptions[table].as_ref().expect("the table was prepared").target.clone()
     }
 
-    /// Fails if the present columns of `table` cannot hold `rows`. The last known ones count if the server does not answer.
-    pub fn check_present(&self, table: usize, rows: &Batch, clock: &dyn Clock) -> Result<()> {
+    /// Applies `check` to the present columns of `table`. The last known ones count if the server does not answer.
+    pub fn check_present(&self, table: usize, check: impl Fn(&Target) -> Result<()>, clock: &dyn Clock) -> Result<()> {
         let definition = self.definitions[table].as_ref();
         let mut descriptions = lock(&self.descriptions);
         let known = descriptions[table].as_mut().expect("a stager prepares its table");
-        let checked = definition.check(known.target.clone()?.as_ref(), rows);
+        let checked = check(known.target.clone()?.as_ref());
         if checked.is_ok() || known.is_recent(clock) {
             return checked;
         }
@@ -100,12 +99,12 @@ impl Tables {
             known.target = Ok(Arc::new(present));
         }
         known.refreshed_at = Some(clock.monotonic());
-        definition.check(known.target.clone()?.as_ref(), rows)
+        check(known.target.clone()?.as_ref())
     }
 
     /// The thread for an at-least-once shard of `table`. A shard may wait for the rows of another one, so only large mirrors share threads.
     pub fn thread_for(&self, table: usize) -> Arc<SharedThread> {
-        if self.definitions.len() > COPY_THREADS && self.definitions[table].is_copy.load(Ordering::Relaxed) {
+        if self.definitions.len() > COPY_THREADS && self.definitions[table].is_copy() {
             return self.threads.assign();
         }
         SharedThread::new(self.connector)
@@ -113,11 +112,26 @@ impl Tables {
 
     /// Runs `work` with an idle or a new connection, which `work` returns.
     pub fn with_connection(&self, work: impl FnOnce(Box<dyn Connection>) -> Result<Box<dyn Connection>>) -> Result<()> {
-        let idle = lock(&self.idle).pop();
         // An outage has probably closed the other connections, too.
-        let connection = work(idle.map_or_else(|| (self.connect)(), Ok)?).inspect_err(|_| lock(&self.idle).clear())?;
+        let connection = work(self.idle_or_new()?).inspect_err(|_| lock(&self.idle).clear())?;
         lock(&self.idle).push(connection);
         Ok(())
+    }
+
+    /// As [`Tables::with_connection`], but waits for a server that is about to start. The connection is kept only for other tables.
+    pub fn with_connection_at_start(
+        &self,
+        clock: &dyn Clock,
+        work: impl FnOnce(Box<dyn Connection>) -> Result<Box<dyn Connection>>,
+    ) -> Result<()> {
+        let connection = work(at_start(clock, || self.idle_or_new())?)?;
+        lock(&self.idle).extend((self.count() > 1).then_some(connection));
+        Ok(())
+    }
+
+    fn idle_or_new(&self) -> Result<Box<dyn Connection>> {
+        let idle = lock(&self.idle).pop();
+        idle.map_or_else(|| (self.connect)(), Ok)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Lets a table that a sink has created follow the types of its definition, and warns of the columns of other tables that are too narrow.
+//! Lets a table that a sink has created follow the types of its definition.
 //!
 //! A comment marks the tables that follow. A sink with `sink.auto-create` gives it to a table that has none, and whose columns are as the
 //! sink would create them. That covers the tables of 0.4.0, which left no mark. A table whose owner has chosen other types never gets it,
@@ -8,10 +8,8 @@ use super::connection::{Connection, Definition, Target};
 use super::creation::Creation;
 use super::mapping::Mapping;
 use super::narrow::{created_type, is_declared_wider, retype_statement, wider_type};
-use highwater_connector::schema_change::type_names::{can_stand_for, is_wider};
-use highwater_core::batch::type_name;
+use highwater_connector::schema_change::type_names::is_wider;
 use highwater_core::error::{ErrorKind, Result};
-use std::sync::atomic::Ordering;
 use tracing::{debug, info, warn};
 
 const COMMENT: &str = "Highwater widens these columns to fit the sink that writes them.";
@@ -22,11 +20,10 @@ pub(super) fn follow_definitions(
     tables: &[&Definition],
     targets: Vec<Result<Target>>,
 ) -> Result<Vec<Result<Target>>> {
-    let is_copy = |table: &Definition| table.is_copy.load(Ordering::Relaxed);
-    let needs_comments = tables.iter().any(|table| table.creation().is_some() && !is_copy(table));
+    let needs_comments = tables.iter().any(|table| table.creation().is_some() && !table.is_copy());
     let comments = if needs_comments { connection.comments(tables)? } else { vec![String::new(); tables.len()] };
     let follow = |((table, comment), target): ((&&Definition, String), Result<Target>)| {
-        if is_copy(table) { target } else { follow_definition(connection, table, &comment, target?) }
+        if table.is_copy() { target } else { follow_definition(connection, table, &comment, target?) }
     };
     Ok(tables.iter().zip(comments).zip(targets).map(follow).collect())
 }
@@ -55,7 +52,6 @@ fn follow_definition(
             );
         }
     }
-    warn_of_narrow_columns(table, &target, &table.place(connection));
     Ok(target)
 }
 
@@ -102,35 +98,9 @@ fn widen(table: &Definition, creation: &Creation, target: &Target) -> Result<boo
     info!("the table follows its definition: {statement}");
     match (alterer.connect)().and_then(|mut ddl| ddl.run(&statement)) {
         Ok(()) => Ok(true),
-        // A lock passes, and rows that were written meanwhile would stay rounded.
         Err(error) if error.kind() == ErrorKind::Unavailable => Err(error.about(statement)),
-        Err(error) => {
-            warn!("the table cannot follow its definition: {statement}: {error}");
-            Ok(false)
-        }
-    }
-}
-
-fn warn_of_narrow_columns(table: &Definition, target: &Target, place: &str) {
-    let mapping = &target.mapping;
-    // A type that an option names is narrow on purpose, and MySQL's TEXT is the usual column for any text.
-    let is_expected = |index: usize| {
-        let column = &mapping.columns[index];
-        let given = table.creation().and_then(|creation| creation.type_of(&column.name));
-        column.base.ends_with("text") || given.is_some_and(|given| can_stand_for(&column.type_name, given))
-    };
-    let unexpected = (0..mapping.columns.len()).filter(|index| !is_expected(*index));
-    let types = Vec::from_iter(unexpected.filter_map(|index| Some((index, wider_type(mapping, index)?))));
-    let describe = |(index, _): &(usize, String)| {
-        let column = &mapping.columns[*index];
-        let declared = type_name(mapping.schema.field(*index).data_type());
-        format!("column \"{}\" is {} and is declared as {declared}", column.name, column.type_name)
-    };
-    if !types.is_empty() {
-        warn!(
-            "{place}: {}, so some values would be rounded or refused; to keep all of them, run: {}",
-            Vec::from_iter(types.iter().map(describe)).join(", "),
-            retype_statement(&target.name, &target.mapping, &types)
-        );
+        Err(error) => Err(error.about(format!("the table cannot follow its definition: {statement}")).help(
+            "remove the obstacle, such as a view on the column, until the next start has altered the table; or declare the former types",
+        )),
     }
 }

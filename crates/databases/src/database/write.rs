@@ -8,7 +8,7 @@
 //! A key may be in a statement once only. Sorted, two writers lock the rows that both have in the same order, so that
 //! neither waits for the other forever. A statement that fails because of a value is repeated with halves of its rows
 //! until the rows are found that the server refuses. Where halves do not fail, all is written: two keys that differ
-//! here may be the same there (`citext`, `uuid`).
+//! here may be the same value there, such as two spellings of a UUID.
 //!
 //! A table that is slow gets fewer rows in a request, by the rule of [`RequestSize`](highwater_connector::request_size::RequestSize).
 //! The time spent waiting for a lock says nothing about that.
@@ -17,6 +17,7 @@
 //! It is blocked until another row has made way, which usually happens in the same transaction.
 
 use super::connection::{Change, Connection, Definition, STATEMENT_TIMEOUT, Target, Violation, Write};
+use super::keys::collision;
 use super::records::{Origin, Records};
 use arrow::array::ArrayRef;
 use arrow::row::{RowConverter, SortField};
@@ -72,6 +73,8 @@ pub(super) struct TableWriter {
     pub waits: bool,
     /// True if other connections write further shards of the table.
     pub has_other_writers: bool,
+    /// The statements that give the table its new key, once its old rows are deleted.
+    pub key_change: Option<String>,
     blocked: Vec<Records>,
     /// The time of the last statement, if that found the copy locked.
     locked_at: Option<Duration>,
@@ -93,6 +96,7 @@ impl TableWriter {
             may_set_aside,
             waits: !may_set_aside,
             has_other_writers: false,
+            key_change: None,
             blocked: Vec::new(),
             locked_at: None,
             clock: Arc::clone(clock),
@@ -216,7 +220,8 @@ impl TableWriter {
 
     /// Refuses values that the columns cannot hold. A deletion needs only its key.
     fn check(&self, change: Change, rows: &Batch) -> Result<()> {
-        if change == Change::Upsert { self.definition.check(self.target(), rows) } else { Ok(()) }
+        let (table, target) = (&self.definition, self.target());
+        if change == Change::Upsert { table.check(target, rows) } else { table.check_keys(target, rows) }
     }
 
     /// Removes the blocked rows that are `wanted`, and returns them; none if there are none.
@@ -242,27 +247,28 @@ impl TableWriter {
         let converter = RowConverter::new(fields).map_err(from_arrow)?;
         let old_keys = converter.convert_columns(&columns(&blocked.rows)).map_err(from_arrow)?;
         let new_keys = converter.convert_columns(&columns(&newer.rows)).map_err(from_arrow)?;
-        let mut waiting: HashMap<_, _> = old_keys.iter().zip(&blocked.origins).collect();
-        for (key, origin) in new_keys.iter().zip(&mut newer.origins) {
-            if let Some(old) = waiting.remove(&key) {
-                *origin = Origin { since: old.since, attempts: old.attempts, ..*origin };
+        let indexes: HashMap<_, usize> = new_keys.iter().zip(0..).collect();
+        let successors = Vec::from_iter(old_keys.iter().map(|key| indexes.get(&key).copied()));
+        for (old, successor) in blocked.origins.iter().zip(&successors) {
+            if let Some(row) = *successor {
+                newer.origins[row] = Origin { since: old.since, attempts: old.attempts, ..newer.origins[row] };
             }
         }
-        self.blocked = vec![blocked.filter(|row| waiting.contains_key(&old_keys.row(row)))?];
+        self.blocked = vec![blocked.without_replaced(newer, &successors, &self.definition)?];
         Ok(())
     }
 
     /// The deletions and the upserts of `records`. Deletions come first, because a new row may have a unique value of a deleted one.
     fn split_by_change(&self, records: &Records) -> Result<Vec<(Change, Records)>> {
         let is_deletion = deletions(&records.rows, self.definition.schema.fields().len());
-        let mut parts = if (0..records.count()).any(&is_deletion) {
-            vec![
-                (Change::Delete, records.filter(&is_deletion)?),
-                (Change::Upsert, records.filter(|row| !is_deletion(row))?),
-            ]
+        let mut parts = Vec::new();
+        let upserts = if (0..records.count()).any(&is_deletion) {
+            parts.push((Change::Delete, records.filter(&is_deletion)?));
+            records.filter(|row| !is_deletion(row))?
         } else {
-            vec![(Change::Upsert, records.clone())]
+            records.clone()
         };
+        parts.extend(upserts.split_by_list()?.into_iter().map(|part| (Change::Upsert, part)));
         parts.retain(|(_, part)| part.count() > 0);
         Ok(parts)
     }
@@ -319,8 +325,13 @@ impl TableWriter {
             blocked.origins.iter_mut().for_each(|origin| origin.violation = violation);
             self.blocked.push(blocked);
         } else if let [origin] = records.origins[..] {
-            let error = self.with_advice(connection, error)?.within(self.definition.place(connection));
-            self.refused.push((origin, error));
+            let may_collide = change == Change::Upsert && violation == Some(Violation::Unique);
+            let error = if may_collide && connection.is_collision(&self.write_of(change, records), &error)? {
+                collision(&self.target().mapping, &records.rows)
+            } else {
+                self.with_advice(connection, error)?
+            };
+            self.refused.push((origin, error.within(self.definition.place(connection))));
         } else {
             self.change_halves(connection, change, records, may_block)?;
         }
@@ -367,7 +378,7 @@ impl TableWriter {
                 "without a PRIMARY KEY rows are only inserted: declare the table's PRIMARY KEY, so that a newer row replaces the one before it"
             }
             Some(Violation::Unique) if !self.can_reinsert(connection)? => {
-                "no other row gave the value up. Rows can swap unique values only if all columns are declared, and the table has no trigger \
+                "no other row gave the value up. Rows can swap unique values only if all columns are written, and the table has no trigger \
                  and is not referenced: change one of the rows there by hand, or drop the constraint"
             }
             Some(Violation::Unique) => "no other row gave the value up: make the query keep the constraint, or drop it",

@@ -111,7 +111,7 @@ impl Writer {
         let mut ready = Vec::new();
         for (index, parts) in std::mem::take(&mut self.collected).by_table {
             let table = &mut self.tables[index];
-            table.chunks.push_back(Records::concat(&parts)?.keep_newest(&table.definition)?);
+            table.chunks.extend(Records::concat(&parts)?.into_chunks(&table.definition)?);
             if table.chunks.len() == 1 {
                 ready.push(index);
             }

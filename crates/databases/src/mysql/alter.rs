@@ -13,6 +13,9 @@ use highwater_core::error::{Error, Result};
 /// Codes of errors about a table without a primary key, under `innodb_force_primary_key` or `sql_require_primary_key`.
 const KEY_REQUIRED: [u16; 2] = [1173, 3750];
 
+/// The column whose numbers are a table's key until its rows fit the declared one. Many servers allow no table without a key.
+const ROW_NUMBER: &str = "highwater_row";
+
 /// The means to create and alter `table`, if its sink may.
 pub(super) fn alterer(table: &Table) -> Result<Option<Alterer>> {
     let Some(wanted) = Creation::of(table, type_of)? else { return Ok(None) };
@@ -29,6 +32,15 @@ pub(super) fn alterer(table: &Table) -> Result<Option<Alterer>> {
 }
 
 struct MysqlDdl(Session);
+
+impl MysqlDdl {
+    /// The key's only column, if that is [`ROW_NUMBER`] or the one that `sql_generate_invisible_primary_key` adds.
+    fn find_row_number(&mut self, table: &str) -> Result<Option<String>> {
+        let query = "SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = ? \
+            AND column_key = 'PRI' AND (column_name = ? OR column_name = 'my_row_id' AND lower(extra) LIKE '%invisible%')";
+        Ok(self.0.query(query, (table, ROW_NUMBER))?.pop())
+    }
+}
 
 impl Ddl for MysqlDdl {
     fn place(&self) -> String {
@@ -79,6 +91,9 @@ impl Ddl for MysqlDdl {
     }
 
     fn drop_key_clause(&mut self, table: &str) -> Result<Option<String>> {
+        if let Some(column) = self.find_row_number(table)? {
+            return Ok(Some(format!("DROP PRIMARY KEY, DROP COLUMN {}", quoted(&column))));
+        }
         let query = "SELECT 1 FROM information_schema.statistics \
             WHERE table_schema = DATABASE() AND table_name = ? AND index_name = 'PRIMARY'";
         Ok(self.0.query::<i64>(query, (table,))?.pop().map(|_| "DROP PRIMARY KEY".to_owned()))
@@ -87,7 +102,30 @@ impl Ddl for MysqlDdl {
     fn key_columns(&mut self, table: &str) -> Result<Vec<String>> {
         let query = "SELECT column_name FROM information_schema.statistics \
             WHERE table_schema = DATABASE() AND table_name = ? AND index_name = 'PRIMARY'";
-        self.0.query(query, (table,))
+        if self.find_row_number(table)?.is_some() { Ok(Vec::new()) } else { self.0.query(query, (table,)) }
+    }
+
+    fn suspend_key_clause(&mut self, table: &str) -> Result<Option<String>> {
+        if self.find_row_number(table)?.is_some() {
+            return Ok(None);
+        }
+        let drop_key = self.drop_key_clause(table)?.map(|clause| clause + ", ").unwrap_or_default();
+        // MySQL and MariaDB each read one of the comments, from the version on that has invisible columns.
+        Ok(Some(format!(
+            "{drop_key}ADD COLUMN {ROW_NUMBER} bigint unsigned NOT NULL AUTO_INCREMENT /*!80023 INVISIBLE */ \
+             /*M!100303 INVISIBLE */, ADD PRIMARY KEY ({ROW_NUMBER})"
+        )))
+    }
+
+    fn alters_in_transactions(&self) -> bool {
+        false
+    }
+
+    fn find_cascade(&mut self, table: &str) -> Result<Option<String>> {
+        let query = "SELECT table_name FROM information_schema.referential_constraints \
+            WHERE unique_constraint_schema = DATABASE() AND referenced_table_name = ? AND table_name <> referenced_table_name \
+            AND delete_rule IN ('CASCADE', 'SET NULL')";
+        Ok(self.0.query(query, (table,))?.pop())
     }
 
     fn drop_index_statement(&mut self, table: &str, prefix: &str) -> Result<Option<String>> {

@@ -120,18 +120,18 @@ pub(super) fn check_names(table: &str, creation: &Creation) -> Result<()> {
     Ok(())
 }
 
-/// Creates `tables`, each of which comes with its name.
-pub(super) fn create(session: &mut Session, tables: &[(&str, &Creation)]) -> Result<()> {
+/// Creates `tables`, each of which comes with its name, and with its comment as a literal.
+pub(super) fn create(session: &mut Session, tables: &[(&str, &Creation, String)]) -> Result<()> {
     const TABLES_PER_REQUEST: usize = 50;
     for tables in tables.chunks(TABLES_PER_REQUEST) {
         let exact: Vec<String> = session.query(EXACT_COLLATION, ())?;
         let collation = exact.first().map_or("utf8mb4_bin", String::as_str);
         let options = format!("ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE {collation}");
         let mut statements = Vec::new();
-        for (table, creation) in tables {
+        for (table, creation, comment) in tables {
             info!(table, "creating the table");
             statements.push(format!(
-                "CREATE TABLE IF NOT EXISTS {} {} {options}",
+                "CREATE TABLE IF NOT EXISTS {} {} {options} COMMENT = {comment}",
                 quoted(table),
                 creation.elements(quoted)
             ));

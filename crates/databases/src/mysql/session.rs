@@ -3,7 +3,7 @@
 use super::server::{Server, error_of, invalid_request};
 use highwater_core::error::{Error, ErrorKind, Result};
 use mysql::prelude::{FromRow, Queryable};
-use mysql::{Conn, MySqlError, Params};
+use mysql::{Conn, MySqlError, Params, Row, Value};
 use std::time::Duration;
 
 /// Codes without a class for a table that cannot be created or altered: it has too many columns, is a view, has too long a key, lacks a
@@ -73,8 +73,15 @@ impl Session {
         self.conn.prep(statement).map(drop).map_err(classify)
     }
 
-    pub(super) fn execute(&mut self, statement: &str, parameters: impl Into<Params>) -> Result<()> {
-        self.conn.exec_drop(statement, parameters).map_err(classify)
+    /// Passes the rows of `statement` to `take` as they arrive.
+    pub(super) fn for_each_row(
+        &mut self,
+        statement: &str,
+        parameters: impl Into<Params>,
+        mut take: impl FnMut(Vec<Value>),
+    ) -> Result<()> {
+        let mut rows = self.conn.exec_iter(statement, parameters).map_err(classify)?;
+        rows.try_for_each(|row| row.map(Row::unwrap).map(&mut take)).map_err(classify)
     }
 
     pub(super) fn query<T: FromRow>(&mut self, statement: &str, parameters: impl Into<Params>) -> Result<Vec<T>> {

@@ -2,9 +2,11 @@
 //!
 //! A prepared statement takes a round trip of its own. So if several tables have few rows each, their statements are sent together as text.
 
+mod replacement;
+
 use super::catalog::quoted;
 use super::parameters::parameters;
-use super::server::{RESPONSE_TIMEOUT, Server};
+use super::server::Server;
 use super::session::{LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE, SEVERAL_ROWS, Session, code};
 use super::target::{NOTICES_DELETIONS, column_names, comments, for_sinks};
 use super::{PROGRESS_TABLE, TABLE_NAME, alter, ddl, locks, marker};
@@ -12,12 +14,12 @@ use crate::database::connection::watch::{Activity, Lock};
 use crate::database::connection::{
     CANCEL_TIMEOUT, Change, Connection, Definition, MarkerRow, PROGRESS, STATEMENT_TIMEOUT, Target, Violation, Write,
 };
-use crate::database::creation::Creation;
 use crate::database::mapping::{Mapping, Storage};
 use crate::database::rounding::second_digits;
 use crate::database::sink::{Inspector, TableSink};
-use highwater_connector::Table;
 use highwater_connector::probe::Probe;
+use highwater_connector::{SinkInput, Table};
+use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use mysql::Value;
 use std::sync::Arc;
@@ -45,13 +47,14 @@ const TOO_LARGE: [u16; 6] = [1180, 1197, 1206, 1534, 3100, 3231];
 const CANCELLED: [u16; 2] = [1317, 1969];
 
 /// The sink that `table` describes. The server is not contacted yet.
-pub(super) fn new(table: &Table) -> Result<TableSink> {
+pub(super) fn new(table: &Table, input: &SinkInput) -> Result<TableSink> {
     let options = &table.options;
     let server = Arc::new(Server::read(options)?);
     let name = options.required(&TABLE_NAME)?.to_owned();
     let alterer = alter::alterer(table)?;
     alterer.iter().try_for_each(|alterer| ddl::check_names(&name, &alterer.wanted))?;
-    let inspector = Box::new(TableInspector { server: Arc::clone(&server), name: name.clone() });
+    let definition = Definition::new(table, input, &name, options.text(&PROGRESS_TABLE), alterer);
+    let inspector = Box::new(TableInspector { server: Arc::clone(&server) });
     let connect = move || {
         let mut session = Session::open(&server, &name, STATEMENT_TIMEOUT + CANCEL_TIMEOUT)?;
         let packet_bytes = session.query("SELECT @@max_allowed_packet", ())?.pop().unwrap_or(STATEMENT_BYTES);
@@ -65,26 +68,16 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         };
         Ok(Box::new(connection) as Box<dyn Connection>)
     };
-    let progress = options.text(&PROGRESS_TABLE);
-    Ok(TableSink::new("mysql", table, options.required(&TABLE_NAME)?, progress, Arc::new(connect), inspector, alterer))
+    Ok(TableSink::new("mysql", table, definition, Arc::new(connect), inspector))
 }
 
 struct TableInspector {
     server: Arc<Server>,
-    name: String,
 }
 
 impl Inspector for TableInspector {
     fn probe(&self, definition: &Definition, probe: &mut Probe) {
         super::probe::sink(&self.server, definition, check_privileges, probe);
-    }
-
-    fn has_rows(&self) -> Result<bool> {
-        let mut session = Session::open(&self.server, &self.name, RESPONSE_TIMEOUT)?;
-        match session.query::<i64>(&format!("SELECT 1 FROM {} LIMIT 1", quoted(&self.name)), ()) {
-            Err(error) if code(&error) == Some(NO_SUCH_TABLE) => Ok(false),
-            rows => Ok(!rows.map_err(|error| error.within(&session.place))?.is_empty()),
-        }
     }
 }
 
@@ -98,21 +91,26 @@ struct Statement {
 }
 
 impl Statement {
-    fn upsert(target: &Target) -> Statement {
+    /// The upsert of the `filled` columns.
+    fn upsert(target: &Target, filled: &[usize]) -> Statement {
         let Mapping { columns, key, .. } = &target.mapping;
-        let names: Vec<String> = columns.iter().map(|column| quoted(&column.name)).collect();
+        let name = |column: usize| quoted(&columns[column].name);
+        let names = Vec::from_iter(filled.iter().map(|column| name(*column)));
         let same = |name: &String| format!("{name} = VALUES({name})");
         let mut assignments = Vec::new();
-        if !key.is_empty() {
-            // The server would update a row that it finds by another unique index, which can be added at any moment. For such a row the
-            // subquery fails.
-            let same_key = key.iter().map(|column| same(&names[*column])).collect::<Vec<_>>().join(" AND ");
-            assignments.push(format!("{0} = IF({same_key} OR (SELECT 1 UNION SELECT 2), {0}, NULL)", names[key[0]]));
+        if let Some(first) = key.first() {
+            // The server would update a row that it finds by another unique index, which can be added at any moment, or whose key only its
+            // collation takes for this one. For such a row the subquery fails.
+            let same_bytes = |column| format!("CAST({0} AS BINARY) = CAST(VALUES({0}) AS BINARY)", name(column));
+            let same_key =
+                key.iter().map(|column| same(&name(*column))).chain(target.mapping.text_keys().map(same_bytes));
+            let same_key = Vec::from_iter(same_key).join(" AND ");
+            assignments.push(format!("{0} = IF({same_key} OR (SELECT 1 UNION SELECT 2), {0}, NULL)", name(*first)));
         }
         assignments.extend(names.iter().map(same));
         Statement {
             start: format!("INSERT INTO {} ({}) VALUES ", target.name, names.join(", ")),
-            row: (0..columns.len()).map(|column| if column == 0 { "(" } else { "," }.to_owned()).collect(),
+            row: (0..filled.len()).map(|column| if column == 0 { "(" } else { "," }.to_owned()).collect(),
             separator: ",",
             end: if key.is_empty() {
                 String::new()
@@ -123,16 +121,30 @@ impl Statement {
     }
 
     fn deletion(target: &Target) -> Statement {
-        let Mapping { columns, key, .. } = &target.mapping;
+        Statement::by_exact_key(&format!("DELETE FROM {}", target.name), &target.mapping)
+    }
+
+    /// `start`, for the rows whose keys have these values by `operator`.
+    fn by_key(start: &str, mapping: &Mapping, operator: &str) -> Statement {
         let before_value = |(place, column): (usize, &usize)| {
-            format!("{}{} = ", if place == 0 { "(" } else { " AND " }, quoted(&columns[*column].name))
+            format!("{}{} {operator} ", if place == 0 { "(" } else { " AND " }, quoted(&mapping.columns[*column].name))
         };
         Statement {
-            start: format!("DELETE FROM {} WHERE ", target.name),
-            row: key.iter().enumerate().map(before_value).collect(),
+            start: format!("{start} WHERE "),
+            row: mapping.key.iter().enumerate().map(before_value).collect(),
             separator: " OR ",
             end: String::new(),
         }
+    }
+
+    /// `start`, for the rows that have these keys byte for byte. The texts of a key follow its values once more.
+    fn by_exact_key(start: &str, mapping: &Mapping) -> Statement {
+        let same_bytes = |column: usize| {
+            format!(" AND CAST(CONVERT({} USING utf8mb4) AS BINARY) = ", quoted(&mapping.columns[column].name))
+        };
+        let mut statement = Statement::by_key(start, mapping, "=");
+        statement.row.extend(mapping.text_keys().map(same_bytes));
+        statement
     }
 
     fn with_parameters(&self, rows: usize) -> String {
@@ -191,7 +203,8 @@ struct SinkConnection {
 
 /// Prepares the statements that write `target`, for which the server checks the privileges.
 fn check_privileges(session: &mut Session, target: &Target) -> Result<()> {
-    session.prepare(&Statement::upsert(target).with_parameters(1))?;
+    let columns = Vec::from_iter(0..target.mapping.columns.len());
+    session.prepare(&Statement::upsert(target, &columns).with_parameters(1))?;
     if !target.mapping.key.is_empty() {
         session.prepare(&Statement::deletion(target).with_parameters(1))?;
     }
@@ -209,7 +222,17 @@ impl SinkConnection {
     }
 
     /// Runs `statement` for the rows whose values are in `columns`.
-    fn execute(&mut self, statement: &Statement, mut columns: Vec<Vec<Value>>) -> Result<()> {
+    fn execute(&mut self, statement: &Statement, columns: Vec<Vec<Value>>) -> Result<()> {
+        self.query(statement, columns, drop)
+    }
+
+    /// As [`SinkConnection::execute`], and passes the rows of the results to `take`.
+    fn query(
+        &mut self,
+        statement: &Statement,
+        mut columns: Vec<Vec<Value>>,
+        mut take: impl FnMut(Vec<Value>),
+    ) -> Result<()> {
         let size = |value: &Value| PARAMETER_OVERHEAD + if let Value::Bytes(bytes) = value { bytes.len() } else { 0 };
         let sizes: Vec<usize> =
             (0..columns[0].len()).map(|row| columns.iter().map(|values| size(&values[row])).sum()).collect();
@@ -224,7 +247,7 @@ impl SinkConnection {
             for row in start..start + count {
                 values.extend(columns.iter_mut().map(|column| std::mem::replace(&mut column[row], Value::NULL)));
             }
-            self.session.execute(&statement.with_parameters(count), values)?;
+            self.session.for_each_row(&statement.with_parameters(count), values, &mut take)?;
             start += count;
         }
         Ok(())
@@ -249,7 +272,21 @@ fn values_of(write: &Write) -> Result<Vec<Vec<Value>>> {
         // MySQL would round further digits of a second, and then not find the row by its key.
         parameters(write.rows.column(index), mapping.schema.field(index), column, second_digits(column).unwrap_or(0))
     };
-    write.columns().into_iter().map(of_column).collect()
+    if write.change == Change::Upsert {
+        return write.columns().into_iter().map(of_column).collect();
+    }
+
+    // A CHAR is stored without the blanks at its end.
+    let of_key = |index: usize| {
+        let mut values = of_column(index)?;
+        for value in values.iter_mut().filter(|_| mapping.columns[index].base == "char") {
+            if let Value::Bytes(text) = value {
+                text.truncate(text.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1));
+            }
+        }
+        Ok(values)
+    };
+    write.columns().into_iter().chain(mapping.text_keys()).map(of_key).collect()
 }
 
 impl Connection for SinkConnection {
@@ -258,12 +295,14 @@ impl Connection for SinkConnection {
     }
 
     fn prepare(&mut self, tables: &[&Definition]) -> Result<Vec<Result<Target>>> {
-        let (names, creations): (Vec<&str>, Vec<&Creation>) =
-            tables.iter().filter_map(|table| Some((table.name.as_str(), table.creation()?))).unzip();
+        let created = Vec::from_iter(tables.iter().filter_map(|table| Some((*table, table.creation()?))));
+        let names = Vec::from_iter(created.iter().map(|(table, _)| table.name.as_str()));
         let mut missing = Vec::new();
-        for ((name, creation), existing) in names.iter().zip(creations).zip(column_names(&mut self.session, &names)?) {
+        for ((table, creation), existing) in created.into_iter().zip(column_names(&mut self.session, &names)?) {
+            let name = table.name.as_str();
             if existing.is_empty() {
-                missing.extend(creation.expect_new().is_ok().then_some((*name, creation)));
+                let comment = self.literal(table.copy_comment.get().map_or("", String::as_str));
+                missing.extend(creation.expect_new().is_ok().then_some((name, creation, comment)));
             } else {
                 ddl::add_columns(&mut self.session, name, creation, &existing)
                     .map_err(|error| error.within(format!("table {name}")))?;
@@ -287,6 +326,18 @@ impl Connection for SinkConnection {
 
     fn comment_statement(&self, table: &Target, comment: &str) -> String {
         format!("ALTER TABLE {} COMMENT = {}", table.name, self.literal(comment))
+    }
+
+    fn has_rows(&mut self, table: &Definition) -> Result<bool> {
+        match self.session.query::<i64>(&format!("SELECT 1 FROM {} LIMIT 1", quoted(&table.name)), ()) {
+            Err(error) if code(&error) == Some(NO_SUCH_TABLE) => Ok(false),
+            rows => Ok(!rows?.is_empty()),
+        }
+    }
+
+    /// A user sees only the foreign keys of tables on which they have a privilege, and triggers only with the privilege TRIGGER.
+    fn shows_all_dependents(&self) -> bool {
+        false
     }
 
     fn notices_deletions(&mut self, table: &Definition) -> Result<bool> {
@@ -317,8 +368,11 @@ impl Connection for SinkConnection {
         let mut bytes = 0;
         for write in writes {
             let Write { target, change, rows } = write;
-            let statement =
-                if *change == Change::Upsert { Statement::upsert(target) } else { Statement::deletion(target) };
+            let statement = if *change == Change::Upsert {
+                Statement::upsert(target, &write.columns())
+            } else {
+                Statement::deletion(target)
+            };
             let values = values_of(write)?;
             let is_text = has_several_tables && rows.num_rows() <= TEXT_ROWS_MAX && allows_literals(write);
             let text = is_text.then(|| statement.with_literals(&values)).filter(|text| text.len() <= bytes_max);
@@ -347,9 +401,29 @@ impl Connection for SinkConnection {
         Ok(self.session.affected_rows())
     }
 
-    fn copy_keys(&mut self, table: &str, key: &str, copy: &str) -> Result<()> {
-        self.session.run(&format!("DROP TEMPORARY TABLE IF EXISTS {copy}"))?;
-        self.session.run(&format!("CREATE TEMPORARY TABLE {copy} (INDEX ({key})) SELECT {key} FROM {table}"))
+    fn delete_other_keys(
+        &mut self,
+        table: &Definition,
+        target: &Arc<Target>,
+        new: &mut dyn Iterator<Item = Result<Batch>>,
+    ) -> Result<()> {
+        replacement::delete_other_keys(self, table, target, new)
+    }
+
+    fn is_collision(&mut self, upsert: &Write, error: &Error) -> Result<bool> {
+        let Target { name, mapping, .. } = upsert.target.as_ref();
+        if code(error) != Some(SEVERAL_ROWS) || mapping.text_keys().next().is_none() {
+            return Ok(false);
+        }
+        let select = format!("SELECT 1 FROM {name}");
+        let values = values_of(&Write { change: Change::Delete, ..upsert.clone() })?;
+        let mut is_taken = false;
+        self.query(&Statement::by_key(&select, mapping, "="), values[..mapping.key.len()].to_vec(), |_| {
+            is_taken = true
+        })?;
+        let mut is_own = false;
+        self.query(&Statement::by_exact_key(&select, mapping), values, |_| is_own = true)?;
+        Ok(is_taken && !is_own)
     }
 
     fn violation(&self, error: &Error) -> Option<Violation> {
@@ -378,10 +452,6 @@ impl Connection for SinkConnection {
 
     fn interrupt(&mut self, session: &str) -> Result<()> {
         locks::interrupt(&mut self.session, session)
-    }
-
-    fn quote(&self, name: &str) -> String {
-        quoted(name)
     }
 
     fn literal(&self, text: &str) -> String {

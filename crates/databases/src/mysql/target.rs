@@ -18,6 +18,7 @@ const MYSQL: Dialect = Dialect {
     first_unsupported,
     type_of,
     widest_number: "decimal(65, 30)",
+    exact_text: "the collation utf8mb4_0900_bin, or utf8mb4_nopad_bin in MariaDB",
     retype_clause: |column, type_name| {
         let not_null = if column.is_not_null { " NOT NULL" } else { "" };
         let default = if column.has_default { " /* repeat its DEFAULT or AUTO_INCREMENT here */" } else { "" };
@@ -132,9 +133,7 @@ pub(super) fn for_sinks(session: &mut Session, tables: &[&Definition]) -> Result
         let Definition { name, progress, schema, key, .. } = tables[index];
         tables[index].expect_not_dropped(rows.is_empty())?;
         let columns = read_columns(session, name, rows, key.is_empty())?;
-        let mut mapping = Mapping::new(&MYSQL, &columns, schema, key)?;
-        // a unique index takes any number of rows with NULL, of which none could be replaced
-        key.iter().for_each(|column| mapping.columns[*column].is_not_null = true);
+        let mapping = Mapping::new(&MYSQL, &columns, schema, key)?;
         let mut indexes = BTreeMap::<&String, Vec<String>>::new();
         for (name, column, _) in &unique[index] {
             indexes.entry(name).or_default().push(column.clone().unwrap_or_default());
@@ -151,7 +150,7 @@ pub(super) fn for_sinks(session: &mut Session, tables: &[&Definition]) -> Result
         }
         let progress = quoted(progress.as_deref().unwrap_or(PROGRESS));
         let unwritten = mapping.unwritten(&columns);
-        let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
+        let writes_all_columns = tables[index].writes_all_columns(&mapping, &columns);
         Ok(Target {
             name: quoted(name),
             progress,
@@ -160,6 +159,7 @@ pub(super) fn for_sinks(session: &mut Session, tables: &[&Definition]) -> Result
             writes_all_columns,
             unwritten,
             lacks_key,
+            takes_null_keys: false,
         })
     };
     Ok(columns.into_iter().enumerate().map(describe).collect())

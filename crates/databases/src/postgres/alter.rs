@@ -107,6 +107,31 @@ impl Ddl for PostgresDdl {
         Ok(self.0.query(query, &[&self.quote_table(table)?])?.iter().map(|row| row.get(0)).collect())
     }
 
+    fn suspend_key_clause(&mut self, table: &str) -> Result<Option<String>> {
+        let query = "SELECT pubname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+            JOIN pg_publication_tables ON schemaname = nspname AND tablename = relname JOIN pg_publication USING (pubname) \
+            WHERE c.oid = to_regclass($1) AND relreplident IN ('d', 'n') AND (pubupdate OR pubdelete)";
+        let name = self.quote_table(table)?;
+        if let Some(row) = self.0.query(query, &[&name])?.pop() {
+            let publication: &str = row.get(0);
+            return Err(Error::invalid(format!(
+                "its rows fit no key until they are replaced, and publication \"{publication}\" allows no DELETE without one"
+            ))
+            .help(format!("ALTER TABLE {name} REPLICA IDENTITY FULL")));
+        }
+        self.drop_key_clause(table)
+    }
+
+    fn alters_in_transactions(&self) -> bool {
+        true
+    }
+
+    fn find_cascade(&mut self, table: &str) -> Result<Option<String>> {
+        let query = "SELECT conrelid::regclass::text FROM pg_constraint \
+            WHERE confrelid = to_regclass($1) AND conrelid <> confrelid AND confdeltype IN ('c', 'n', 'd')";
+        Ok(self.0.query(query, &[&self.quote_table(table)?])?.pop().map(|row| row.get(0)))
+    }
+
     fn drop_index_statement(&mut self, table: &str, prefix: &str) -> Result<Option<String>> {
         let query = "SELECT indexrelid::regclass::text FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid \
             WHERE indrelid = to_regclass($1) AND strpos(relname::text, $2) = 1";

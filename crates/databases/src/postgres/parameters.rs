@@ -54,11 +54,13 @@ pub(super) fn converted(mapping: &Mapping, column: usize) -> String {
 
 /// The condition that row `t` has the key in a row of [`unnest`].
 pub(super) fn equals(mapping: &Mapping) -> String {
-    let same = |column: &usize| {
-        let remote = &mapping.columns[*column];
-        format!("t.{}::{} = {}", quoted(&remote.name), remote.base, converted(mapping, *column))
-    };
-    mapping.key.iter().map(same).collect::<Vec<_>>().join(" AND ")
+    Vec::from_iter(mapping.key.iter().map(|column| equal(mapping, *column))).join(" AND ")
+}
+
+/// The condition that row `t` has the value of `column` in a row of [`unnest`].
+pub(super) fn equal(mapping: &Mapping, column: usize) -> String {
+    let remote = &mapping.columns[column];
+    format!("t.{}::{} = {}", quoted(&remote.name), remote.base, converted(mapping, column))
 }
 
 /// The type of the array that has the values of a column of `data_type`, after [`Values::new`], in SQL and for the driver.

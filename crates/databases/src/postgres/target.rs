@@ -8,6 +8,7 @@ use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType, SchemaRef, TimeUnit};
 use highwater_connector::{OptionSpec, Options};
 use highwater_core::error::{Error, Result, nearest};
+use std::sync::atomic::Ordering;
 use tokio_postgres::Row;
 
 const POSTGRES: Dialect = Dialect {
@@ -18,6 +19,7 @@ const POSTGRES: Dialect = Dialect {
     first_unsupported: first_with_nul,
     type_of,
     widest_number: "numeric",
+    exact_text: "the type text, with a deterministic collation",
     retype_clause: |column, type_name| format!("ALTER COLUMN {} TYPE {type_name}", quoted(&column.name)),
 };
 
@@ -142,9 +144,10 @@ SELECT CASE WHEN pg_table_is_visible(c.oid) THEN c.relname::text ELSE n.nspname 
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
 WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname NOT IN ('pg_catalog', 'information_schema')";
 
-/// The columns of each unique index that ON CONFLICT can use.
+/// The columns of each unique index that ON CONFLICT can use, and whether it has NULLS NOT DISTINCT, which came with PostgreSQL 15.
 pub(super) const UNIQUE: &str = "\
-SELECT array_agg(a.attname::text) FROM pg_index i CROSS JOIN generate_series(0, i.indnkeyatts - 1) AS place \
+SELECT array_agg(a.attname::text), bool_or(to_jsonb(i) @> '{\"indnullsnotdistinct\": true}') \
+FROM pg_index i CROSS JOIN generate_series(0, i.indnkeyatts - 1) AS place \
 JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[place] \
 WHERE i.indrelid = to_regclass($1) AND i.indisunique AND i.indimmediate AND i.indisvalid \
   AND i.indpred IS NULL AND i.indexprs IS NULL GROUP BY i.indexrelid";
@@ -263,7 +266,7 @@ pub(super) fn for_sink(
     mapping.check_writable(if lacks_key { &[] } else { &columns })?;
     let progress = progress_table(&name, definition)?;
     let unwritten = mapping.unwritten(&columns);
-    let writes_all_columns = mapping.left_out(&columns).all(|column| column.is_generated);
+    let writes_all_columns = definition.writes_all_columns(&mapping, &columns);
     Ok(connection::Target {
         name: name.sql(),
         progress,
@@ -272,6 +275,7 @@ pub(super) fn for_sink(
         writes_all_columns,
         unwritten,
         lacks_key,
+        takes_null_keys: definition.takes_null_keys.load(Ordering::Relaxed),
     })
 }
 

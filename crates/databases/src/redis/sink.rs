@@ -8,9 +8,10 @@ use crate::database;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, UInt8Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt8Type};
 use highwater_connector::chunks::{deletions, last_of_each};
+use highwater_connector::column_lists::{column_list_field, fills, rounds, take_lists};
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
 use highwater_connector::probe::Probe;
-use highwater_connector::{Changes, Context, Delivery, ShardName, Sink, Stager, Table};
+use highwater_connector::{Changes, Context, Delivery, ShardName, Sink, SinkInput, Stager, Table};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::{Encode, encode_unless_deleted};
@@ -23,7 +24,7 @@ use std::time::Duration;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Validates the options of `table`.
-pub(super) fn new(table: &Table) -> Result<Arc<dyn Sink>> {
+pub(super) fn new(table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
     let (options, layout) = (&table.options, Layout::read(table)?);
     if BTreeSet::from_iter(&layout.key.columns) != BTreeSet::from_iter(&table.primary_key) {
         let names: Vec<&str> =
@@ -35,19 +36,15 @@ pub(super) fn new(table: &Table) -> Result<Arc<dyn Sink>> {
         servers: Servers::read(options)?,
         layout,
         columns: table.schema.fields().len(),
+        column_lists: input.column_lists.clone(),
         ttl_ms: database::ttl(options, Duration::from_millis(1))?,
         replicas: options.whole(&REPLICAS)?,
     });
     // fails now if the format does not support these columns
     destination.encoder()?;
     let how = "writes are repeated in order, so each key ends with its newest row";
-    Ok(Arc::new(IdempotentSink { connector: "redis", how, changes: Changes::Keyed, records: records(), destination }))
-}
-
-/// The columns of staged records: the fields of a [`Request`].
-fn records() -> SchemaRef {
-    let columns = [("key", DataType::Binary), ("commands", DataType::Binary), ("count", DataType::UInt8)];
-    Arc::new(Schema::new(columns.map(|(name, data_type)| Field::new(name, data_type, false)).to_vec()))
+    let records = destination.records();
+    Ok(Arc::new(IdempotentSink { connector: "redis", how, changes: Changes::Keyed, records, destination }))
 }
 
 /// The definition of the table.
@@ -56,6 +53,8 @@ struct RedisTable {
     layout: Layout,
     /// The number of the table's columns.
     columns: usize,
+    /// See [`SinkInput::column_lists`].
+    column_lists: Vec<String>,
     ttl_ms: Option<u64>,
     replicas: u32,
 }
@@ -74,6 +73,11 @@ impl Destination for RedisTable {
             fence(&mut client, &format!("highwater:{pipeline}:{incarnation}:{escaped}:{shard}"))?;
         }
         Ok(Box::new(KeyWriter { client, replicas: self.replicas }))
+    }
+
+    /// A string is replaced as a whole.
+    fn keeps_omitted_columns(&self) -> bool {
+        self.layout.format.is_none()
     }
 
     fn probe(&self, probe: &mut Probe) {
@@ -100,20 +104,31 @@ fn fence(client: &mut Client, name: &str) -> Result<()> {
 }
 
 impl RedisTable {
+    /// The columns of staged records: the fields of a [`Request`], and the column list if INSERTs fill different columns.
+    fn records(&self) -> SchemaRef {
+        let columns = [("key", DataType::Binary), ("commands", DataType::Binary), ("count", DataType::UInt8)];
+        let mut fields = columns.map(|(name, data_type)| Field::new(name, data_type, false)).to_vec();
+        fields.extend((self.column_lists.len() > 1).then(column_list_field));
+        Arc::new(Schema::new(fields))
+    }
+
     /// The encoder of strings; none for hashes.
     fn encoder(&self) -> Result<Option<Box<dyn Encode>>> {
         self.layout.format.as_ref().map(|format| format.encoder(&self.layout.schema)).transpose()
     }
 
-    /// Packs the commands for row `row` of a hash. Fields that the table does not have stay as they are.
-    fn set_hash(&self, key: &[u8], values: &[BinaryArray], row: usize, out: &mut Packed) {
-        let fields = || self.layout.names.iter().zip(values);
-        let nulls = values.iter().filter(|column| column.is_null(row)).count();
-        let is_transaction = nulls > 0 || self.ttl_ms.is_some();
+    /// Packs the commands for row `row` of a hash. Fields that the table does not have, or that the column `list` omits, stay as they are.
+    fn set_hash(&self, key: &[u8], values: &[BinaryArray], row: usize, list: &str, out: &mut Packed) {
+        let all = || self.layout.names.iter().zip(values).zip(&self.layout.columns);
+        let fields = || all().filter(|(_, column)| fills(list, **column)).map(|(field, _)| field);
+        let count = fields().count();
+        let nulls = fields().filter(|(_, column)| column.is_null(row)).count();
+        // A record needs at least one command.
+        let is_transaction = nulls > 0 || count == 0 || self.ttl_ms.is_some();
         if is_transaction {
             out.push(|command| command.arg("MULTI"));
         }
-        if nulls < values.len() {
+        if nulls < count {
             let set =
                 fields().filter(|(_, column)| column.is_valid(row)).map(|(name, column)| (name, column.value(row)));
             out.push(|command| set.fold(command.arg("HSET").arg(key), Cmd::arg));
@@ -153,7 +168,10 @@ struct CommandStager {
 }
 
 impl Stager for CommandStager {
-    fn stage(&mut self, rows: Batch) -> Result<Batch> {
+    fn stage(&mut self, mut rows: Batch) -> Result<Batch> {
+        let lists = take_lists(&mut rows);
+        let common_list = self.table.column_lists.first().map_or("", String::as_str);
+        let list = |row| lists.as_ref().map_or(common_list, |lists| lists.as_string::<i32>().value(row));
         let (table, layout) = (&self.table, &self.table.layout);
         let keys = layout.key.distinct_keys(rows.project(&layout.key.columns).map_err(from_arrow)?.columns())?;
         let values = rows.project(&layout.columns).map_err(from_arrow)?;
@@ -167,7 +185,7 @@ impl Stager for CommandStager {
             let key =
                 key.ok_or_else(|| Error::data("a column of 'key' is NULL").help("give it a value with coalesce"))?;
             match (is_deletion(row), &layout.format) {
-                (false, None) => table.set_hash(key, &values, row, &mut packed),
+                (false, None) => table.set_hash(key, &values, row, list(row), &mut packed),
                 (false, Some(_)) if values[0].is_valid(row) => {
                     packed.push(|command| command.arg("SET").arg(key).arg(values[0].value(row)).arg(expiry));
                 }
@@ -177,9 +195,10 @@ impl Stager for CommandStager {
             counts.push(std::mem::take(&mut packed.count));
             packed.bytes.clear();
         }
-        let columns: Vec<ArrayRef> =
+        let mut columns: Vec<ArrayRef> =
             vec![Arc::new(keys), Arc::new(commands.finish()), Arc::new(UInt8Array::from(counts))];
-        batch_of(records(), columns, rows.num_rows())
+        columns.extend(lists);
+        batch_of(table.records(), columns, rows.num_rows())
     }
 }
 
@@ -193,15 +212,18 @@ impl Writer for KeyWriter {
         let [keys, commands] = [0, 1].map(|column| records.column(column).as_binary::<i32>());
         let counts = records.column(2).as_primitive::<UInt8Type>();
         // a request that is redirected falls behind later ones, so a key must be there once only
-        let rows = last_of_each(keys.len(), |row| keys.value(row)).into_iter().map(|row| row as usize);
+        let rounds = rounds(records, &[0])?.unwrap_or_else(|| vec![last_of_each(keys.len(), |row| keys.value(row))]);
         let request = |row| Request { key: keys.value(row), commands: commands.value(row), count: counts.value(row) };
-        let replies = self.client.run(&rows.clone().map(request).collect::<Vec<_>>())?;
+        let mut refused = hashbrown::HashMap::<&[u8], Error>::new();
+        for round in rounds {
+            let rows = round.into_iter().map(|row| row as usize);
+            let replies = self.client.run(&rows.clone().map(request).collect::<Vec<_>>())?;
+            // a key of another type refuses its earlier rows as well
+            refused.extend(rows.zip(replies).filter_map(|(row, reply)| Some((keys.value(row), reply.err()?))));
+        }
         if self.replicas > 0 {
             self.client.wait_for(self.replicas)?;
         }
-        // a key of another type refuses its earlier rows as well
-        let refused = rows.zip(replies).filter_map(|(row, reply)| Some((keys.value(row), reply.err()?)));
-        let refused: hashbrown::HashMap<&[u8], Error> = refused.collect();
         Ok((0..keys.len()).filter_map(|row| Some((row, refused.get(keys.value(row))?.clone()))).collect())
     }
 }

@@ -4,6 +4,7 @@ use crate::context::local::Local;
 use arrow::array::{Array, AsArray, StringArray};
 use arrow::datatypes::DataType;
 use highwater_checkpoint::skipped::SkippedRecords;
+use highwater_connector::column_lists::COLUMN_LIST;
 use highwater_connector::{OnSkip, Staging};
 use highwater_core::batch::{Batch, WEIGHT};
 use highwater_core::error::Result;
@@ -72,6 +73,7 @@ fn text_of(record: &Batch, staging: &dyn Staging) -> Option<String> {
         }
     }
     let fields = record.schema_ref().fields().iter().enumerate();
-    let shown = fields.filter(|(_, field)| field.name() != WEIGHT && !field.name().starts_with('$'));
+    let shown = fields
+        .filter(|(_, field)| ![WEIGHT, COLUMN_LIST].contains(&field.name().as_str()) && !field.name().starts_with('$'));
     objects_of(&record.project(&Vec::from_iter(shown.map(|(index, _)| index))).ok()?).ok()?.pop()
 }

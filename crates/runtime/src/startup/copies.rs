@@ -40,6 +40,10 @@ pub(super) fn alter_copies(mut schemas: ChangedSchemas, local: &Local, store: &S
     for (id, sink) in plan.sinks() {
         let copy = schemas.now.copies.get_mut(&plan.steps[id].name);
         let Some(copy) = copy.filter(|copy| !copy.pending_changes().is_empty()) else { continue };
+        if let Err(error) = copy.expect_rows_of_others_kept(sink.is_shared) {
+            altered.insert(id, Err(error));
+            continue;
+        }
         let is_replaced = schemas.replaced.contains(&sink.table);
         let changes = copy.changes_to_apply(is_replaced);
         fail::point("schemas.stored")?;

@@ -5,17 +5,22 @@
 
 use crate::context::local::Local;
 use crate::sink::groups::members::published_groups;
+use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::schemas::{delete_refusal, read_refusals, record_refusal};
 use highwater_checkpoint::store::Store;
+use highwater_connector::mirror_copy::MirrorCopy;
 use highwater_connector::table_status::TableStatus;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_plan::StepId;
 use highwater_plan::mirrors::digest_of;
+use highwater_plan::{Plan, SinkStep, StepId};
 use highwater_start::beginning::Beginning;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The sinks whose copies had changes, each with the refusal of a change that it cannot do without.
 pub(super) type AlteredCopies = BTreeMap<StepId, Result<()>>;
+
+/// A copy that cannot be written, with its sink and the reason.
+pub(super) type Refusal<'a> = (&'a MirrorCopy, &'a SinkStep, Error);
 
 /// Fails if a target refuses a copy that is new or was `altered`: with a request to plan again, unless the definition may be at fault.
 pub(super) fn expect_copies_accepted(
@@ -63,21 +68,25 @@ pub(super) fn expect_copies_accepted(
             Err(error) => return Err(error.within(format!("table \"{}\"", sink.table))),
         }
     }
+    set_aside(&refused, plan, store, manifest)
+}
 
+/// Fails unless `refused` is empty: with a request to plan again without those copies, unless the definition may be at fault.
+pub(super) fn set_aside(refused: &[Refusal], plan: &Plan, store: &Store, manifest: Option<&Manifest>) -> Result<()> {
     let stored_choices = manifest.and_then(|manifest| manifest.choices.as_ref());
     let has_worked = stored_choices.is_some_and(|stored| stored.mirror_definition == plan.choices.mirror_definition);
-    for (copy, sink, error) in &refused {
+    for (copy, sink, error) in refused {
         let is_another_accepted = plan.mirrors.iter().any(|mirror| {
             let own_refusals = refused.iter().filter(|(other, ..)| mirror.declares(&other.sink));
             mirror.declares(&copy.sink) && own_refusals.count() < mirror.schemas.len()
         });
         // In a new definition, a copy that the user has to create is a mistake of theirs, and so is a target that refuses all tables.
         let is_fault_of_table = has_worked || (is_another_accepted && sink.sink.evolution().is_some());
-        if !is_fault_of_table {
+        if !is_fault_of_table || !plan.is_of_mirror(&sink.table) {
             return Err(error.clone().within(format!("table \"{}\"", sink.table)).external());
         }
     }
-    for (copy, _, error) in &refused {
+    for (copy, _, error) in refused {
         let advice = error.advice().unwrap_or("change the table or its copy, or leave it out with '!' in 'table-name'");
         let error = Error::invalid(format!("its target cannot hold it: {error}")).help(advice.to_owned());
         record_refusal(store, &digest_of(copy), &TableStatus::set_aside(&copy.table.option_value, &error))?;

@@ -34,8 +34,8 @@ impl Environment<'_> {
     /// The sink that writes `input` to `table`. Its connector is asked again only for another input.
     pub fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
         let mut sinks = self.sinks.borrow_mut();
-        if let Some((SinkInput { schema, updating, unique_key }, sink)) = sinks.get(&table.name)
-            && (schema, *updating, unique_key) == (&input.schema, input.updating, &input.unique_key)
+        if let Some((known, sink)) = sinks.get(&table.name)
+            && known == input
         {
             return Ok(Arc::clone(sink));
         }

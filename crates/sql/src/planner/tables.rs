@@ -2,6 +2,7 @@
 
 mod changelog_calls;
 mod changes;
+pub(crate) mod column_lists;
 pub(crate) mod dead_letters;
 pub(crate) mod emit;
 mod events;

@@ -104,6 +104,7 @@ impl Session<'_> {
             on_conflict: insert.ending.on_conflict.map(|(action, _)| action),
             plan,
             fallback,
+            omitted: self.omitted_columns(insert, &table)?,
             table,
             serves: false,
             has_fixed_join_order: self.has_fixed_join_order(&insert.query),
@@ -238,6 +239,19 @@ impl Session<'_> {
         let plan = project(plan, exprs)
             .map_err(|error| self.text.datafusion_error(error, Span::new(insert.start, insert.start)))?;
         Ok((plan, Rc::new(written)))
+    }
+
+    /// The columns of `table` that neither the column list of `insert` nor its PARTITION names. A key is always written.
+    fn omitted_columns(&self, insert: &Insert, table: &connector::Table) -> Result<Vec<usize>> {
+        if insert.columns.is_empty() {
+            return Ok(Vec::new());
+        }
+        let named = self.named_columns(insert, &table.schema)?;
+        let is_written = |column: usize| {
+            let is_partition = |(name, _): &(Ident, _)| normal(name) == *table.schema.field(column).name();
+            named.contains(&column) || table.primary_key.contains(&column) || insert.partition.iter().any(is_partition)
+        };
+        Ok((0..table.schema.fields().len()).filter(|column| !is_written(*column)).collect())
     }
 
     /// The columns that the query of `insert` fills, by index in the table's schema: those that it names, else all but those of PARTITION.

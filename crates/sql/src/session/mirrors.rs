@@ -302,7 +302,10 @@ impl<'a> Mirror<'a> {
             let digest = digest_of(&copy);
             let Some(TableStatus { reason, advice, .. }) = choices.refused_copies.get(&digest) else { continue };
             table.obstacle = Some(advice.iter().cloned().fold(Error::invalid(reason.clone()), Error::help));
-            refused.push(RefusedCopy { digest, sink: trial.plan_sink(&copy.table)?, source: copy.source });
+            let sink = trial.plan_sink(&copy.table)?;
+            let into = highwater_connector::Table::of_records(&copy.sink, copy.sink_options());
+            let target = highwater_plan::Target::of(&into);
+            refused.push(RefusedCopy { digest, sink, target, is_shared: copy.is_shared(), source: copy.source });
         }
         Ok(refused)
     }

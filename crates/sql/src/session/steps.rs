@@ -385,6 +385,7 @@ impl<'a> Steps<'a> {
                 table: Rc::clone(table),
                 serves,
                 streams: Vec::new(),
+                fillings: BTreeMap::new(),
                 on_conflict: Vec::new(),
                 at,
             });
@@ -489,7 +490,7 @@ impl<'a> Steps<'a> {
                 self.incomplete.extend(query.late.as_ref().map(|table| table.name.clone()));
                 continue;
             };
-            self.target(&query.table, query.at, query.serves).streams.push(rows);
+            self.target(&query.table, query.at, query.serves).add_insert(rows, query);
             if let Some(late) = &query.late {
                 self.target(late, query.at, false).streams.extend(late_rows);
             }

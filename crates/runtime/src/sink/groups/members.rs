@@ -45,7 +45,7 @@ pub fn join_groups(plan: &Plan) {
         let members = Vec::from_iter(group.iter().filter_map(|(_, sink)| group_member_of(sink.sink.as_ref())));
         members[0].join(&members);
         for (member, _) in members.iter().zip(&group).filter(|(_, (_, sink))| copies.contains(&sink.table)) {
-            member.mark_as_copy();
+            member.mark_as_copy(&plan.settings.name);
         }
     }
 }

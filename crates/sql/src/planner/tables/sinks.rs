@@ -7,6 +7,7 @@ use crate::planner::{Planner, Target, connector_name};
 use crate::text::OnConflict;
 use crate::text::settings::Dialect;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
+use highwater_connector::column_lists::column_list_field;
 use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, SHARED, Sink, SinkInput};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId, may_move_keys, stateless_inputs, upstream};
@@ -14,12 +15,17 @@ use std::sync::Arc;
 
 impl Planner<'_> {
     /// Adds the sink of a table and the streams that go into it.
-    pub fn write(&mut self, target: Target) -> Result<()> {
+    pub fn write(&mut self, mut target: Target) -> Result<()> {
+        let column_lists = self.plan_column_lists(&mut target)?;
         let Target { table, serves, mut streams, on_conflict, .. } = target;
         let mut stream = match streams.len() {
             1 => streams.remove(0),
             _ if streams.iter().all(|stream| keeps_first_rows(on_conflict.first().copied(), stream)) => {
                 self.union_with_retention(streams, Arc::clone(&table.schema))?
+            }
+            _ if column_lists.len() > 1 => {
+                let fields = table.schema.fields().iter().cloned().chain([Arc::new(column_list_field())]);
+                self.union(streams, Arc::new(Schema::new(fields.collect::<Fields>())))?
             }
             _ => self.union(streams, Arc::clone(&table.schema))?,
         };
@@ -29,7 +35,7 @@ impl Planner<'_> {
         }
         let updating = stream.emit == Emit::Updating;
         let columns: Fields = stream.rows.fields()[..stream.columns.len()].into();
-        let sink = self.env.sink(&table, &self.sink_input(&stream, &columns))?;
+        let sink = self.env.sink(&table, &self.sink_input(&stream, &columns, column_lists))?;
         if on_conflict.iter().any(|other| *other != on_conflict[0]) {
             return Err(Error::invalid("the INSERTs into it have different ON CONFLICT clauses")
                 .help("write the same clause in each: it applies to the rows of all of them"));
@@ -63,14 +69,12 @@ impl Planner<'_> {
     }
 
     /// Describes the written `columns` of `stream` for a connector.
-    fn sink_input(&self, stream: &Stream, columns: &Fields) -> SinkInput {
+    fn sink_input(&self, stream: &Stream, columns: &Fields, column_lists: Vec<String>) -> SinkInput {
+        let columns = Fields::from(&columns[..columns.len() - usize::from(column_lists.len() > 1)]);
         let is_written = |key: &Vec<usize>| key.iter().all(|column| *column < columns.len());
         let unique_key = self.steps.properties(stream.base).keys.first_unique().filter(is_written).unwrap_or_default();
-        SinkInput {
-            schema: Arc::new(Schema::new(columns.clone())),
-            updating: stream.emit == Emit::Updating,
-            unique_key,
-        }
+        let updating = stream.emit == Emit::Updating;
+        SinkInput { schema: Arc::new(Schema::new(columns)), updating, unique_key, column_lists }
     }
 
     /// Adds the consolidation that `sink` needs, and returns the route into it. `sorted` says that the rows of each key are already in
@@ -157,7 +161,8 @@ impl Planner<'_> {
         // in Flink the columns of a PRIMARY KEY are NOT NULL, whether or not they say so
         let keys_are_required = self.env.dialect == Dialect::Flink && !self.rules.has(Old::PartialFlinkDialect);
         let is_nullable = |column: usize| {
-            table.schema.field(column).is_nullable() && !(keys_are_required && table.primary_key.contains(&column))
+            table.schema.fields().get(column).is_none_or(|field| field.is_nullable())
+                && !(keys_are_required && table.primary_key.contains(&column))
         };
         let written = stream.rows.fields().iter().enumerate();
         let written = written.map(|(column, row)| Arc::new(row.as_ref().clone().with_nullable(is_nullable(column))));

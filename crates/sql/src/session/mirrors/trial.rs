@@ -88,9 +88,8 @@ impl<'a> Trial<'a> {
         self.session.catalog.tables.remove(&name);
         let sink = self.session.definitions.remove(&name).expect("the table was just declared");
         let input = SinkInput {
-            schema: Arc::clone(&sink.schema),
-            updating: !mirror.only_adds(),
             unique_key: sink.primary_key.clone(),
+            ..SinkInput::new(Arc::clone(&sink.schema), !mirror.only_adds())
         };
         // A preview replaces the sinks of `connectors`, but has to leave out the same tables as a run.
         let connector = mirror.connectors.find(text_of(&mirror.into, CONNECTOR.name));
