@@ -1,5 +1,6 @@
 //! The Cassandra connector against a real node. Values are checked as text that the server itself parses and prints.
 
+use super::column_lists::{MERGED, two_inserts};
 use super::idempotent::{Rows, context, keeps_the_contract, mistake, write_now};
 use super::outages::{Pipeline, wait_for_retry};
 use super::runs::{
@@ -74,6 +75,36 @@ fn a_pipeline_that_is_killed_leaves_the_right_sums() {
     let node = Node::with(&tables.chain(rows).collect::<Vec<_>>().join(";"));
     Run::example("cassandra.sql", "'localhost:9042'", &format!("'{}', {LOGIN}", node.0.address)).survives_kills();
     assert_eq!(node.cql("SELECT JSON * FROM shop.revenue"), revenue);
+}
+
+#[test]
+#[ignore = "needs Cassandra"]
+fn an_insert_leaves_the_columns_alone_that_it_omits() {
+    let node = Node::with(
+        "CREATE TABLE profile (id int PRIMARY KEY, orders bigint, visits bigint, seen int, note text);
+         INSERT INTO profile (id, note) VALUES (1, 'kept')",
+    );
+    two_inserts(&node.options("profile")).succeeds(&["--workers", "2"]);
+    let line = |row: &Value| {
+        let values = ["id", "orders", "visits", "seen", "note"].map(|name| row[name].to_string());
+        values.join("|").replace("null", "-").replace('"', "")
+    };
+    assert_eq!(Vec::from_iter(node.cql("SELECT JSON * FROM ks.profile").iter().map(line)), MERGED);
+}
+
+#[test]
+#[ignore = "needs Cassandra"]
+fn a_key_is_never_rounded() {
+    let node =
+        Node::with("CREATE TABLE by_time (id timestamp PRIMARY KEY); CREATE TABLE by_float (id float PRIMARY KEY)");
+    for (table, columns, exact, rounded) in [
+        ("by_time", "id TIMESTAMP(6)", json!("2026-01-02 03:04:05.001"), json!("2026-01-02 03:04:05.0012")),
+        ("by_float", "id DOUBLE", json!(0.5), json!(0.500_000_000_001)),
+    ] {
+        writing(columns, &node.options(table), &[json!({"id": exact})]).succeeds(&[]);
+        writing(columns, &node.options(table), &[json!({"id": rounded})])
+            .fails(&["column 'id'", "two keys could become one row"]);
+    }
 }
 
 /// Our type, the server's, a value in our JSON, and the same as a literal of CQL.

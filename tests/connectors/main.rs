@@ -2,6 +2,7 @@
 
 #[cfg(feature = "cassandra")]
 mod cassandra;
+mod column_lists;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod diffs;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
@@ -35,4 +36,6 @@ mod starts;
 mod stores;
 #[path = "../support/mod.rs"]
 mod support;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod target_keys;
 mod variants;

@@ -1,5 +1,6 @@
 //! The Redis connector against real servers and a real cluster. They are asked by redis-cli, which shares no code with it.
 
+use super::column_lists::{MERGED, two_inserts};
 use super::idempotent::{Change, Rows, batch, context, keeps_the_contract, mistake, publisher, stager, write_now};
 use super::outages::{Pipeline, wait_for_retry};
 use super::runs::{Run, Server, assert_says, copied, customers_and_revenue, eventually, looking_up, sorted, writing};
@@ -99,6 +100,22 @@ fn a_run_that_wakes_before_it_has_connected_writes_nothing() {
     frozen.signal(nix::sys::signal::Signal::SIGCONT);
     assert!(!frozen.wait().success());
     assert_eq!(cli(&server.address, "GET k:1"), "newer");
+}
+
+#[test]
+#[ignore = "needs Redis"]
+fn an_insert_leaves_the_fields_alone_that_it_omits() {
+    let server = start("start", &[]);
+    cli(&server.address, "HSET p:1 note kept");
+    let run = two_inserts(&options(&server.address, "p", HASH));
+    assert_eq!(run.start(&["--workers", "2"], Some("publish.begun@1:kill")).wait().code(), None);
+    run.succeeds(&["--workers", "1"]);
+    let row = |id: i32| {
+        let fields =
+            ["id", "orders", "visits", "seen", "note"].map(|name| cli(&server.address, &format!("HGET p:{id} {name}")));
+        fields.map(|value| if value.is_empty() { "-".to_owned() } else { value }).join("|")
+    };
+    assert_eq!([1, 2, 3].map(row), MERGED);
 }
 
 #[test]

@@ -82,7 +82,7 @@ impl Totals {
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 impl crate::migrations::Database<'_> {
-    fn lines(&self, columns: &str, table: &str) -> Vec<String> {
+    pub fn lines(&self, columns: &str, table: &str) -> Vec<String> {
         sorted((self.query)(&format!("SELECT concat_ws('|', {columns}) FROM {table}")))
     }
 
@@ -116,6 +116,7 @@ impl crate::migrations::Database<'_> {
         totals.refuses("--recompute", &["--refill totals"]);
         totals.run("--refill totals --workers 2", Some("publish.emptied@1:kill")).dies();
         assert_eq!(self.lines("a, n", "refilled_view"), by_a);
+        assert_eq!(self.primary_key("refilled").len(), 1);
         totals.run_until("--workers 3", || self.primary_key("refilled") == ["a", "b"]);
         assert_eq!(self.lines("a, b, n", "refilled"), counts(|[_, a, b]| Some(format!("{a}|{b}"))));
 
@@ -140,6 +141,29 @@ impl crate::migrations::Database<'_> {
         totals.run_until("", || self.lines("a, n", "referred WHERE a < 99") == by_a);
         totals.run_until("--refill totals --workers 2", || self.lines("a, n", "referred") == by_a);
         assert_eq!(self.lines("a", "notes"), ["1"]);
+    }
+
+    /// A new key that the old rows do not fit must not delete the rows of another table.
+    pub fn check_new_key_does_not_cascade(&self) {
+        let options = format!("{}, 'table-name' = 'rekeyed_parent', 'sink.auto-create' = 'true'", self.options);
+        let totals = Totals::new("rekeyed_parent", options);
+        (self.query)("CREATE TABLE rekeyed_parent (a int PRIMARY KEY, n bigint, code int UNIQUE)");
+        (self.query)(
+            "CREATE TABLE rekeyed_child (code int, FOREIGN KEY (code) REFERENCES rekeyed_parent (code) ON DELETE CASCADE)",
+        );
+        totals.count_by("a", "sales");
+        totals.run_until("", || self.lines("a", "rekeyed_parent").len() == 40);
+        (self.query)("UPDATE rekeyed_parent SET code = a");
+        (self.query)("INSERT INTO rekeyed_child VALUES (1)");
+
+        totals.count_by("b", "sales");
+        let mut run = totals.run("--refill totals", None);
+        assert!(!run.wait().success());
+        assert_says(&run.log(), &["would cascade into table rekeyed_child"]);
+        assert_eq!(self.lines("code", "rekeyed_child"), ["1"]);
+        assert_eq!(self.primary_key("rekeyed_parent"), ["a"]);
+        (self.query)("DROP TABLE rekeyed_child");
+        totals.run_until("", || self.primary_key("rekeyed_parent") == ["b"]);
     }
 
     /// A sink that is added again needs no flag to lose the keys that it has left, and spares those of other writers.

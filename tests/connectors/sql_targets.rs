@@ -138,16 +138,21 @@ pub fn columns_follow_the_definition_only_in_a_created_table(
 
     // The owner of this table has chosen narrower types. The advice is followed.
     let run = create(WIDE, "own", wide());
-    run.fails(&[
-        "column \"f\" is",
-        "would be rounded or refused",
-        "help: widen the column, which keeps all rows: ALTER TABLE",
-    ]);
-    let log = run.log();
-    assert!(!log.contains("skip") && !log.contains("dead_letter"), "{log}");
-    run_sql(log.lines().find_map(|line| line.split_once("to keep all of them, run: ")).unwrap().1);
+    for column in ["id", "d", "n", "f"] {
+        run.fails(&[&format!("column \"{column}\": "), "does not fit"]);
+        let log = run.log();
+        assert!(!log.contains("skip") && !log.contains("dead_letter"), "{log}");
+        run_sql(
+            log.lines().find_map(|line| line.split_once("help: widen the column, which keeps all rows: ")).unwrap().1,
+        );
+    }
     run.succeeds(&[]);
-    assert!(is_exact("own") && !run.log().contains("would be rounded"), "{}", run.log());
+    assert!(is_exact("own"), "{}", run.log());
+
+    // Without the option, the type of a column outside the key says how its values are rounded.
+    run_sql("CREATE TABLE rounding (id integer PRIMARY KEY, f float(24))");
+    writing("id INT, f DOUBLE", &options("rounding"), &[json!({"id": 1, "f": 123_456_791})]).succeeds(&[]);
+    assert_eq!(count("rounding WHERE f = 123456792"), 1);
 }
 
 /// The arguments are those of [`columns_follow_the_definition_only_in_a_created_table`].

@@ -47,6 +47,11 @@ on_both_servers!(
     locks_are_named,
     the_markers_of_a_second_copy_are_found,
     only_a_created_table_is_widened,
+    an_insert_leaves_the_columns_alone_that_it_omits,
+    a_key_is_never_rounded_or_padded,
+    keys_that_a_collation_merges_fail_the_run,
+    a_refill_spares_the_dependents_that_its_user_cannot_see,
+    a_new_key_does_not_cascade,
 );
 
 /// Database `shop`, for one test at a time, because one of them kills the server.
@@ -81,6 +86,11 @@ impl Database {
         self.connect().query(format!("SELECT id, txt FROM {table}")).unwrap().into_iter().collect()
     }
 
+    /// Runs a `check` that holds for PostgreSQL, too. Its sinks log in as `user`.
+    fn check(&self, user: &str, check: impl FnOnce(&crate::migrations::Database)) {
+        check_at(&format!("{}/shop", self.server.address), user, check);
+    }
+
     /// The options of `table` as Flink's users write them.
     fn options(&self, table: &str) -> String {
         let (_, host) = self.server.address.split_once('@').unwrap();
@@ -90,6 +100,66 @@ impl Database {
             self.kind
         )
     }
+}
+
+fn check_at(url: &str, user: &str, check: impl FnOnce(&crate::migrations::Database)) {
+    check(&crate::migrations::Database {
+        options: format!("'connector' = 'mysql', 'url' = '{}?ssl-mode=DISABLED'", url.replace("root", user)),
+        query: &|statement| Conn::new(url).unwrap().query(statement).expect(statement),
+        change_type: |column, data_type| format!("MODIFY {column} {data_type}"),
+    });
+}
+
+fn an_insert_leaves_the_columns_alone_that_it_omits(database: &Database) {
+    database.check("root", |database| database.check_column_lists());
+}
+
+fn a_key_is_never_rounded_or_padded(database: &Database) {
+    let cases = [
+        ("TIMESTAMP(3)", "datetime", json!("2026-01-02 03:04:05"), json!("2026-01-02 03:04:05.1")),
+        ("DOUBLE", "double(5, 1)", json!(1.5), json!(1.51)),
+        ("BYTES", "binary(2)", json!("ff00"), json!("ff")),
+    ];
+    database.check("root", |database| database.check_altered_keys(&cases));
+}
+
+fn keys_that_a_collation_merges_fail_the_run(database: &Database) {
+    let cases = [("varchar(9) CHARACTER SET latin1", "ANN"), ("varchar(9) COLLATE utf8mb4_bin", "ann ")];
+    database.check("root", |database| database.check_collisions(&cases));
+}
+
+fn a_refill_spares_the_dependents_that_its_user_cannot_see(database: &Database) {
+    // A privilege on a table can be granted only while it exists, and outlives it.
+    database.sql(
+        "CREATE USER writer@'127.0.0.1'; CREATE TABLE referred (a int); GRANT SELECT, INSERT, UPDATE, DELETE ON referred TO writer@'127.0.0.1';
+         DROP TABLE referred; GRANT CREATE, SELECT, INSERT, UPDATE ON highwater_progress TO writer@'127.0.0.1'",
+    );
+    database.check("writer", |database| database.check_refill_of_a_referenced_table());
+}
+
+fn a_new_key_does_not_cascade(database: &Database) {
+    database.check("root", |database| database.check_new_key_does_not_cascade());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_table_that_needs_a_key_has_one_throughout_a_refill() {
+    let settings = ["--sql-require-primary-key=ON", "--sql-generate-invisible-primary-key=ON"];
+    let server = Server::start("mysql", "start", &settings);
+    Conn::new(server.address.as_str()).unwrap().query_drop("CREATE DATABASE shop").unwrap();
+    check_at(&format!("{}/shop", server.address), "root", |database| {
+        database.check_refills();
+        database.check_refill_of_a_referenced_table();
+    });
+}
+
+#[test]
+#[ignore = "needs MariaDB"]
+fn a_refill_changes_the_key_where_mariadb_forces_one() {
+    let server = Server::start("mariadb", "start", &[]);
+    let setup = "CREATE DATABASE shop; SET GLOBAL innodb_force_primary_key = ON";
+    Conn::new(server.address.as_str()).unwrap().query_drop(setup).unwrap();
+    check_at(&format!("{}/shop", server.address), "root", |database| database.check_refills());
 }
 
 fn a_statement_that_takes_too_long_is_interrupted_and_halved(database: &Database) {
@@ -377,12 +447,10 @@ fn keys_find_their_rows_or_none(database: &Database) {
     let keys: Vec<Value> = (3..1000).map(|n| json!({"n": n})).collect();
     assert_eq!(by_number("BIGINT", &keys).output(), [json!({"id": "?"})]);
     by_number("STRING", &[json!({"n": "x"})]).fails(&["but is declared as STRING"]);
-    for (table, columns, written, found) in [
-        ("moments", "id TIMESTAMP(3)", "2026-01-01 00:00:00.9", "2026-01-01 00:00:00"),
-        ("tokens", "id BYTES", "ff00", "ff00"),
-    ] {
-        writing(columns, &database.options(table), &[json!({"id": written})]).succeeds(&[]);
-        let key = [json!({"id": found})];
+    for (table, columns, id) in [("moments", "id TIMESTAMP(3)", "2026-01-01 00:00:00"), ("tokens", "id BYTES", "ff00")]
+    {
+        let key = [json!({"id": id})];
+        writing(columns, &database.options(table), &key).succeeds(&[]);
         assert_eq!(looking_up(columns, &database.options(table), &key).output(), copied(columns, &key));
     }
 }

@@ -10,6 +10,7 @@ mod corrections;
 mod definitions;
 mod edits;
 mod failover;
+mod keys;
 #[cfg(all(feature = "delta", feature = "iceberg"))]
 mod lakes;
 mod leftovers;

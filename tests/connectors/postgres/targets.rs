@@ -35,6 +35,11 @@ impl Mirror {
         Program::run(self.folder.path(), flags, fail)
     }
 
+    fn edit(&self, from: &str, to: &str) {
+        let path = self.folder.path().join("pipeline.sql");
+        std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
+    }
+
     fn has_copied(&self, rows: &str) -> bool {
         let query = format!("SELECT * FROM {rows} ORDER BY 1");
         sql(&self.from, &query) == sql(&self.into, &query)
@@ -136,6 +141,73 @@ fn a_copy_with_refused_values_is_set_aside_and_catches_up() {
     run.until(|_| mirror.has_copied("t WHERE id IN (3, 4, 5)"));
     sql(&mirror.into, "ALTER TABLE t DROP CONSTRAINT lucky, ALTER at TYPE timestamp");
     run.until(|_| mirror.has_copied("t"));
+}
+
+const USERS: &str = "CREATE TABLE users (id int PRIMARY KEY, name text);";
+const ZONES: &str = "CREATE TABLE zones (id int PRIMARY KEY);";
+
+/// A mirror whose target has an empty table `zones`, and a table `users` with rows of its own.
+fn mirror_into_occupied_table() -> Mirror {
+    Mirror::new(
+        &format!("{USERS} {ZONES} INSERT INTO users VALUES (1, 'customer'); INSERT INTO zones VALUES (1)"),
+        &format!("{USERS} {ZONES} INSERT INTO users VALUES (1, 'analyst'), (2, 'auditor')"),
+    )
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_table_with_rows_of_others_is_set_aside_until_it_is_empty() {
+    let mirror = mirror_into_occupied_table();
+    for id in [2, 3] {
+        sql(&mirror.from, &format!("INSERT INTO zones VALUES ({id})"));
+        let mut run = Program::start(mirror.folder.path(), "run pipeline.sql --no-progress", None);
+        run.until(|_| mirror.has_copied("zones"));
+        assert!(run.log().contains("set aside") && run.log().contains("'sink.shared'"), "{}", run.log());
+        assert_eq!(sql(&mirror.into, "TABLE users ORDER BY 1"), "1|analyst\n2|auditor");
+        if id == 3 {
+            sql(&mirror.into, "TRUNCATE users");
+            run.until(|_| mirror.has_copied("users"));
+        }
+        run.stop();
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_shared_copy_keeps_the_rows_of_others() {
+    let mirror = mirror_into_occupied_table();
+    mirror.edit("'{table}'", "'{table}', 'sink.shared' = 'true'");
+    let users = || sql(&mirror.into, "TABLE users ORDER BY 1");
+    let mut run = Program::start(mirror.folder.path(), "run pipeline.sql --no-progress", None);
+    run.until(|_| users() == "1|customer\n2|auditor");
+
+    sql(
+        &mirror.from,
+        "ALTER TABLE users DROP CONSTRAINT users_pkey, ADD PRIMARY KEY (name); INSERT INTO zones VALUES (2)",
+    );
+    run.until(|run| run.log().contains("would delete the rows of others") && mirror.has_copied("zones"));
+    assert_eq!(users(), "1|customer\n2|auditor");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_mirror_without_a_store_writes_only_its_own_copies_again() {
+    let mirror = Mirror::new(&format!("{USERS} INSERT INTO users VALUES (1, 'customer')"), "SELECT");
+    mirror.edit(
+        "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '200 ms';",
+        "SET 'pipeline.name' = 'nightly';",
+    );
+    mirror.edit("'heartbeat.interval' = '200 ms'", "'scan.startup.mode' = 'snapshot'");
+    for _ in 0..2 {
+        sql(&mirror.from, "UPDATE users SET name = name || '!'");
+        assert!(mirror.run("--workers 2", None).wait().success() && mirror.has_copied("users"));
+    }
+
+    sql(&mirror.from, "UPDATE users SET name = 'another'");
+    mirror.edit("'nightly'", "'other'");
+    let mut run = mirror.run("--workers 2", None);
+    assert!(!run.wait().success() && run.log().contains("'sink.shared'"), "{}", run.log());
+    assert_eq!(sql(&mirror.into, "SELECT name FROM users"), "customer!!");
 }
 
 #[test]
