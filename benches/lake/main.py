@@ -83,7 +83,7 @@ def upserts(bench: Bench, keys: int) -> None:
     """Loads the keys, and then replaces a fifth as many random ones in a new run. That first reads all keys again, as a run of one row does."""
     key = ", PRIMARY KEY (id) NOT ENFORCED"
     for name, table in [("Iceberg 2", ICEBERG), ("Iceberg 3", f"{ICEBERG}, 'format-version' = '3'"), ("Delta", DELTA)]:
-        written = f"{table}, 'write.upsert.enabled' = 'true', 'sink.rolling.interval' = '1 s'"
+        written = f"{table}, 'sink.rolling.interval' = '1 s'"
         random_ids = f"'fields.id.min' = '1', 'fields.id.max' = '{keys}'"
         new_ids = f"'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{keys}'"
         usages = []

@@ -76,7 +76,7 @@ def run_commits(program: Path, folder: Path, options: str, keys: int, commits: i
             f"""{settings}
             CREATE TABLE i ({COLUMNS}) WITH ('connector' = 'file', 'path' = 'input.csv', 'format' = 'csv', 'scan.follow' = '{follow}');
             CREATE TABLE t ({COLUMNS}, PRIMARY KEY (id) NOT ENFORCED) PARTITIONED BY (shop)
-            WITH ({options}, 'write.upsert.enabled' = 'true', 'sink.rolling.interval' = '{interval}');
+            WITH ({options}, 'sink.rolling.interval' = '{interval}');
             INSERT INTO t SELECT * FROM i;"""
         )
         return subprocess.Popen([str(program), "run", "pipeline.sql", "--workers", "2", "--log", "warn", "--no-progress"], cwd=folder)

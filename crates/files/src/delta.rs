@@ -62,7 +62,7 @@ pub use source::{columns, source};
 
 use crate::file::sink::{OPEN_MAX, ROLLING_BYTES};
 use crate::lake::evolution::{AUTO_CREATE, RENAMED_FROM};
-use crate::lake::sink::{ROLLING_INTERVAL, SHUFFLE, upsert_option};
+use crate::lake::sink::{ROLLING_INTERVAL, SHUFFLE, UPSERT};
 use crate::{file, storage};
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
 use highwater_connector::{
@@ -136,8 +136,6 @@ const PARTITION_ZONE: OptionSpec = OptionSpec::reading(
     Preset::Is("UTC"),
     "the writer's time zone, for values of `timestamp` partitions that have none in the log",
 );
-
-const UPSERT: OptionSpec = upsert_option("false");
 
 const PROPERTIES: OptionSpec = OptionSpec::writing(
     "delta.*",

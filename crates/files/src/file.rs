@@ -631,15 +631,16 @@ impl FileSource {
         }
     }
 
-    /// Warns if the table has many files of Parquet, and their directory `has_delta_log`.
-    fn warn_of_delta_table(&self, has_delta_log: impl FnOnce() -> bool) {
+    /// Refuses to read many files of Parquet if `path` is inside a lake table. `list` gives the names in a directory.
+    fn refuse_lake_table(&self, path: &str, list: impl Fn(&str) -> Vec<String>) -> Result<()> {
         let many = self.path.ends_with('/') || find::has_wildcard(&self.path);
-        if many && matches!(self.format, FileFormat::Parquet(_)) && has_delta_log() {
-            warn!(
-                path = self.path,
-                "this is a Delta table, whose deleted and rewritten rows connector 'file' reads, too; use connector 'delta'"
-            );
+        if !many || !matches!(self.format, FileFormat::Parquet(_)) {
+            return Ok(());
         }
+        let Some((kind, connector)) = find::lake_around(path, list) else { return Ok(()) };
+        let error =
+            format!("'{}' has files of {kind} table, and would give its deleted and replaced rows, too", self.path);
+        Err(Error::invalid(error).help(format!("read the table with 'connector' = '{connector}'")))
     }
 
     /// Adds the partition and METADATA columns of the file at `path` to the rows of `split`.
@@ -785,9 +786,19 @@ impl Source for FileSource {
         if self.path == "-" {
             return Ok(vec![FileSplit::stream("-").name()]);
         }
-        self.warn_of_delta_table(|| Path::new(&find::delta_log(&self.path)).is_dir());
+        let list = |directory: &str| -> Vec<String> {
+            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+            entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+        };
+        self.refuse_lake_table(&self.path, list)?;
         let mut names = Vec::new();
+        let mut directory = None;
         for path in self.files(|_| false)? {
+            // A pattern may reach into tables from above.
+            if path.parent() != directory.as_deref() {
+                self.refuse_lake_table(&path.to_string_lossy(), list)?;
+                directory = path.parent().map(Path::to_path_buf);
+            }
             names.extend(self.file_splits(&path)?.iter().map(FileSplit::name));
         }
         Ok(names)

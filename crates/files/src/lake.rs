@@ -90,6 +90,8 @@ pub trait TableFormat: Send + Sync + 'static {
     fn has_files(&self, clock: &Arc<dyn Clock>) -> Result<bool>;
     /// The names and values of the markers of all writers. It creates no table.
     fn all_markers(&self, clock: &Arc<dyn Clock>) -> Result<Vec<(String, i64)>>;
+    /// True if the table exists and has a property of this `name`.
+    fn has_property(&self, name: &str, clock: &Arc<dyn Clock>) -> Result<bool>;
     /// Notes the address and the identity in `probe`.
     fn describe_in(&self, probe: &mut Probe);
     /// Opens the table for commits with these `markers`, after it is created or altered to fit the declaration.

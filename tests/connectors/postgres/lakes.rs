@@ -197,6 +197,45 @@ fn a_table_that_delta_cannot_hold_is_set_aside_until_it_can() {
 }
 
 #[test]
+#[ignore = "slow, needs PostgreSQL"]
+fn a_table_with_rows_of_others_is_set_aside_unless_it_is_shared() {
+    let url = database(
+        "occupied_in_delta",
+        "CREATE TABLE free (id int PRIMARY KEY, name text); INSERT INTO free VALUES (1, 'ours');
+        CREATE TABLE t (id int PRIMARY KEY, name text); INSERT INTO t VALUES (1, 'ours')",
+    );
+    let folder = folder_with(
+        "CREATE TABLE theirs (id INT, name STRING) WITH ('connector' = 'delta', 'path' = 't');
+        INSERT INTO theirs VALUES (1, 'theirs'), (2, 'theirs');",
+    );
+    assert!(Program::start(folder.path(), "run pipeline.sql --no-progress", None).wait().success());
+    let start_mirror = |options: &str| {
+        let definition = format!(
+            "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '200 ms';
+            CREATE MIRROR m FROM ('connector' = 'postgres', 'url' = '{url}?sslmode=disable', 'table-name' = 'public.*')
+            INTO ('connector' = 'delta', 'path' = '{{table}}', 'sink.rolling.interval' = '0 s'{options});"
+        );
+        std::fs::write(folder.path().join("mirror.sql"), definition).unwrap();
+        Program::start(folder.path(), "run mirror.sql --no-progress --log info", None)
+    };
+    let has_rows = |table: &str, expected: &str| {
+        _ = std::fs::remove_file(folder.path().join(format!("{table}.csv")));
+        let is_open = folder.path().join(format!("{table}/_delta_log/{:020}.json", 1)).exists();
+        is_open && read_delta(folder.path(), table) == sorted(expected)
+    };
+
+    let mut run = start_mirror("");
+    run.until(|_| has_rows("free", "1|ours"));
+    assert!(run.log().contains("has rows that this mirror has not written"), "{}", run.log());
+    assert!(has_rows("t", "1|theirs\n2|theirs"));
+    run.stop();
+
+    let mut run = start_mirror(", 'sink.shared' = 'true'");
+    run.until(|_| has_rows("t", "1|ours\n2|theirs"));
+    run.stop();
+}
+
+#[test]
 #[ignore = "slow, needs PostgreSQL and Iceberg and Python"]
 fn pyiceberg_and_deltalake_read_the_rows_of_the_database() {
     let run = |command: &mut Command| {

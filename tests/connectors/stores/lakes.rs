@@ -4,6 +4,7 @@ mod catalog;
 mod catalog_products;
 mod catalog_sql;
 mod changelogs;
+mod delta_features;
 mod evolution;
 mod following;
 mod maintenance;

@@ -3,7 +3,7 @@
 //! A commit with `cdc` files has its changes there. Of any other they follow from its `add` and `remove` actions, so the table need not have
 //! the feed enabled.
 
-use super::log::{Action, DataFile, Log, Remove};
+use super::log::{Action, DataFile, Log, Remove, RowIds};
 use super::read::{Projection, Selection, deleted_rows, keys_of, read_rows};
 use crate::file::partition::unescape;
 use crate::lake::Consumer;
@@ -103,5 +103,6 @@ fn removed_file(log: &Log, Remove { path, size, partition_values, deletion_vecto
         // a file that is gone is reported when it is read
         None => log.storage.head(&keys_of(log, &path, None)?[0])?.map_or(0, |object| object.size),
     };
-    Ok(DataFile { path, size, partition_values: partition_values.unwrap_or_default(), deletion_vector, stats: None })
+    let partition_values = partition_values.unwrap_or_default();
+    Ok(DataFile { path, size, partition_values, deletion_vector, stats: None, row_ids: RowIds::default() })
 }

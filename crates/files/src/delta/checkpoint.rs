@@ -29,6 +29,19 @@ pub(super) const LARGE_BYTES: u64 = 1 << 20;
 const INTERVAL: u64 = 10;
 const INTERVAL_IF_LARGE: u64 = 100;
 
+/// The writer features that ask nothing of a checkpoint of the newest version.
+const UNRELATED_FEATURES: [&str; 9] = [
+    "checkConstraints",
+    "checkpointProtection",
+    "collations",
+    "collations-preview",
+    "generatedColumns",
+    "icebergCompatV1",
+    "icebergCompatV2",
+    "icebergCompatV3",
+    "identityColumns",
+];
+
 /// Writes a checkpoint of `version` if one is due by the properties of `table`.
 pub(super) fn write_if_due(log: &Log, table: &Snapshot, declared: &Declared, version: Version) -> Result<()> {
     let interval = table.table_properties().checkpoint_interval;
@@ -74,16 +87,15 @@ fn encode(
     Arc::into_inner(counts).ok_or_else(|| KernelError::generic("the actions are still being read"))
 }
 
-/// `snapshot` without the features that only restrict the values of new rows. Delta Kernel writes no checkpoint of a table with these, and
-/// writer versions 3 to 6 imply them. A checkpoint copies its protocol and metadata from the log, so the table keeps both as they are.
+/// `snapshot` without the [`UNRELATED_FEATURES`]. Delta Kernel writes no checkpoint of a table with these, and
+/// writer versions 3 to 6 imply some. A checkpoint copies its protocol and metadata from the log, so the table keeps both as they are.
 fn snapshot_for_checkpoint(snapshot: &Snapshot, declared: &Declared) -> KernelResult<SnapshotRef> {
-    use TableFeature::{CheckConstraints, ColumnMapping, GeneratedColumns, IdentityColumns};
+    use TableFeature::ColumnMapping;
     let table = snapshot.table_configuration();
     let protocol = table.protocol();
     let protocol = match protocol.writer_features() {
         Some(features) => {
-            let kept =
-                features.iter().filter(|own| !matches!(own, CheckConstraints | GeneratedColumns | IdentityColumns));
+            let kept = features.iter().filter(|own| !UNRELATED_FEATURES.contains(&own.to_string().as_str()));
             let readers = protocol.reader_features().map(<[_]>::to_vec);
             Protocol::try_new(
                 protocol.min_reader_version(),

@@ -5,7 +5,7 @@
 
 use super::checkpoint::{EXTENSION, LARGE_BYTES};
 use super::log::{Log, parse_lines};
-use super::properties::{Declared, Retention};
+use super::properties::{self, Declared, Retention};
 use super::read::keys_of;
 use crate::file::partition::unescape;
 use crate::lake::parquet_file::ParquetFile;
@@ -26,6 +26,9 @@ const DAY: Micros = 24 * HOUR;
 const INTERVAL: Micros = HOUR;
 /// Maximum number of entries that one cleanup deletes. The writer cannot commit while a cleanup runs.
 const DELETIONS_MAX: usize = 1000;
+
+/// The first version after a feature was dropped from the table. Clients without that feature rely on the checkpoints before it.
+const PROTECTED_BEFORE: &str = "delta.requireCheckpointProtectionBeforeVersion";
 
 /// See the module.
 pub(super) struct Cleanup {
@@ -73,6 +76,20 @@ impl Cleanup {
         let last_expired = version_at(&entries, cutoff);
         let checkpoints = entries.iter().filter(|entry| entry.extension == EXTENSION);
         let first_kept = checkpoints.map(|entry| entry.version).filter(|version| Some(*version) <= last_expired).max();
+        let unprotected =
+            properties::values(table, PROTECTED_BEFORE).map(|text| text.trim().parse().unwrap_or(Version::MAX));
+        let unprotected = unprotected.max().unwrap_or(0);
+        let mut protected = Vec::from_iter(entries.iter().take_while(|entry| entry.version < unprotected));
+        if !protected.is_empty() {
+            if first_kept < Some(unprotected) {
+                return Ok(());
+            }
+            // The protocol lets these go only all at once, and their commits before their checkpoints.
+            protected.sort_by_key(|entry| entry.extension.starts_with("checkpoint."));
+            self.next_expiry = now;
+            return protected.iter().try_for_each(|entry| log.storage.delete(&entry.object.key));
+        }
+
         let (expired, kept) = entries.split_at(entries.partition_point(|entry| Some(entry.version) < first_kept));
         let mut deleted = Vec::from_iter(expired);
         if table.table_properties().checkpoint_interval.is_none() {

@@ -30,6 +30,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tracing::warn;
 
+const IN_COMMIT_TIMESTAMPS: &str = "delta.enableInCommitTimestamps";
+const ROW_TRACKING: &str = "delta.enableRowTracking";
+const ROW_TRACKING_SUSPENDED: &str = "delta.rowTrackingSuspended";
+
 /// See the module.
 pub(super) struct DeltaLog {
     log: Log,
@@ -103,9 +107,16 @@ impl DeltaLog {
         }
     }
 
-    /// Rewritten rows would lose their ids, so such a table is only appended to.
-    fn tracks_rows(&self) -> bool {
+    fn assigns_row_ids(&self) -> bool {
         self.layout.definition.has_feature("rowTracking")
+            && !properties::is_enabled(&self.table, ROW_TRACKING_SUSPENDED)
+    }
+
+    /// `file` with the row ids that it has in the table. The index of upserts may know it from before its commit.
+    fn with_stored_row_ids(&self, file: &TableFile) -> TableFile {
+        let stored = self.files.as_ref().and_then(|files| files.get(&unescape(&file.add.path)));
+        let stored = stored.filter(|stored| stored.add.row_ids.base_row_id.is_some());
+        stored.map_or_else(|| file.clone(), |stored| file.with_row_ids(stored.add.row_ids))
     }
 
     fn check_id(&self, snapshot: &Snapshot) -> Result<()> {
@@ -177,19 +188,20 @@ impl DeltaLog {
         let removed = commit.removed.iter().chain(commit.updated.iter().map(|(old, _)| old));
         let added = commit.added.iter().chain(commit.updated.iter().map(|(_, new)| new));
         let mut actions: Vec<Value> = commit.markers.iter().map(txn).collect();
-        actions.extend(removed.map(|file| file.remove_action(now_ms, !commit.is_compaction)));
-        if self.tracks_rows() && !commit.added.is_empty() {
-            actions.extend(row_ids::add_actions(&self.log, self.version, &commit.added, now_ms)?);
-        } else {
-            actions.extend(added.map(|file| file.add_action(now_ms, !commit.is_compaction)));
+        actions.extend(removed.map(|file| self.with_stored_row_ids(file).remove_action(now_ms, !commit.is_compaction)));
+        let mut added = Vec::from_iter(added.map(|file| self.with_stored_row_ids(file)));
+        if self.assigns_row_ids() {
+            actions.extend(row_ids::assign(&self.log, self.version, &mut added)?);
         }
+        actions.extend(added.iter().map(|file| file.add_action(now_ms, !commit.is_compaction)));
         let only_inserts = commit.only_appends() && commit.added.iter().all(|file| file.add.deletion_vector.is_none());
         if !only_inserts && !commit.is_compaction && properties::is_enabled(&self.table, CHANGE_DATA_FEED) {
             let key = &self.declaration.key;
             actions.extend(change_files::write(&self.log, &self.table, &self.layout, key, &commit.row_changes)?);
         }
         let operation = if commit.is_compaction { "OPTIMIZE" } else { "STREAMING UPDATE" };
-        Ok(commit_content(operation, !commit.is_compaction && !self.declaration.upserts, &commit.id, now_ms, &actions))
+        let info = commit_info(operation, !commit.is_compaction && !self.declaration.upserts, &commit.id, now_ms);
+        Ok(commit_content(with_timestamp(info, &self.log, &self.table, self.version)?, &actions))
     }
 }
 
@@ -306,8 +318,9 @@ impl TableLog<TableFile> for DeltaLog {
         properties::is_enabled(&self.table, AUTO_COMPACT) || (is_unset && self.declaration.upserts)
     }
 
+    /// Rewritten rows would lose the ids on which readers of such a table rely.
     fn may_rewrite(&self, _file: &TableFile) -> bool {
-        !self.tracks_rows()
+        !properties::may_be_enabled(&self.table, ROW_TRACKING)
     }
 
     fn may_compact(&self, file: &TableFile) -> bool {
@@ -350,7 +363,8 @@ pub(super) fn alter_table(
             alter::next_actions(log, &snapshot, declaration, changes, clock).map_err(|error| log.locate(error))?;
         let Some(first) = actions.first() else { return Ok(snapshot) };
         let operation = if first["remove"].is_object() { "DELETE" } else { "UPDATE SCHEMA" };
-        let content = commit_content(operation, false, &unique_token(), clock.wall() / 1000, &actions);
+        let info = commit_info(operation, false, &unique_token(), clock.wall() / 1000);
+        let content = commit_content(with_timestamp(info, log, &snapshot, snapshot.version())?, &actions);
         log.storage.create(&log.commit_key(snapshot.version() + 1), content)?;
         snapshot = log.snapshot(None)?;
     }
@@ -383,22 +397,36 @@ fn create_table(log: &Log, declaration: &Declaration, now_ms: i64) -> Result<()>
             .help("a new table would not have their rows, and VACUUM would delete them: choose an empty directory, or convert them with CONVERT TO DELTA");
         return Err(log.locate(error));
     }
-    let content =
-        commit_content("CREATE TABLE", true, &unique_token(), now_ms, &declaration.creation(now_ms)?.actions());
+    let info = commit_info("CREATE TABLE", true, &unique_token(), now_ms);
+    let content = commit_content(info, &declaration.creation(now_ms)?.actions());
     match log.storage.create(&log.commit_key(0), content.clone())? {
         true => log.storage.check_conditional_writes(&log.commit_key(0), content),
         false => Ok(()),
     }
 }
 
-fn commit_content(operation: &str, is_blind_append: bool, id: &str, now_ms: i64, actions: &[Value]) -> Bytes {
-    let info = json!({"commitInfo": {
+fn commit_info(operation: &str, is_blind_append: bool, id: &str, now_ms: i64) -> Value {
+    json!({
         "timestamp": now_ms,
         "operation": operation,
         "operationParameters": {},
         "isBlindAppend": is_blind_append,
         "engineInfo": concat!("highwater/", env!("CARGO_PKG_VERSION")),
         "txnId": id,
-    }});
+    })
+}
+
+/// Adds an in-commit timestamp to the `info` of the commit after version `parent`, if the `table` has them. They must increase.
+fn with_timestamp(mut info: Value, log: &Log, table: &Snapshot, parent: Version) -> Result<Value> {
+    if properties::is_enabled(table, IN_COMMIT_TIMESTAMPS) {
+        let actions = log.commit(parent)?.unwrap_or_default();
+        let last = actions.iter().find_map(|action| action.commit_info["inCommitTimestamp"].as_i64());
+        info["inCommitTimestamp"] = json!(info["timestamp"].as_i64().max(last.map(|last| last.saturating_add(1))));
+    }
+    Ok(info)
+}
+
+fn commit_content(info: Value, actions: &[Value]) -> Bytes {
+    let info = json!({"commitInfo": info});
     [&info].into_iter().chain(actions).map(|action| action.to_string() + "\n").collect::<String>().into()
 }

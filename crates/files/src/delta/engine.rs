@@ -54,6 +54,12 @@ impl Kernel {
             }
             let Adapter { storage, directory, failure } = &self.adapter;
             let failure = failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if matches!(error, KernelError::MaxCatalogVersion(_)) {
+                let error = Error::invalid(
+                    "catalog-managed tables are not supported, because their log lacks the newest commits",
+                );
+                return error.help("use a table without the feature catalogManaged").within(storage.place(directory));
+            }
             let text = error.to_string().replace(ROOT, &storage.url(directory));
             failure.unwrap_or_else(|| Error::invalid(text).within(storage.place(directory)))
         })

@@ -1,6 +1,6 @@
 //! The data files of a table that is written: their actions in the log, and their deletion vectors.
 
-use super::log::{DataFile, Log};
+use super::log::{DataFile, Log, RowIds};
 use super::read::{Projection, Selection, read_rows};
 use crate::lake::{self, Consumer, Deleted, Positions, Signature, deletion_vectors};
 use arrow::datatypes::SchemaRef;
@@ -68,13 +68,21 @@ impl TableFile {
     }
 
     fn action(&self, data_change: bool) -> Value {
-        let DataFile { path, size, partition_values, deletion_vector, .. } = self.add.as_ref();
+        let DataFile { path, size, partition_values, deletion_vector, row_ids, .. } = self.add.as_ref();
         let mut action =
             json!({"path": path, "partitionValues": partition_values, "size": size, "dataChange": data_change});
         if let Some(vector) = deletion_vector {
             action["deletionVector"] = vector.clone();
         }
+        if let Some(first) = row_ids.base_row_id {
+            action["baseRowId"] = json!(first);
+            action["defaultRowCommitVersion"] = json!(row_ids.default_row_commit_version);
+        }
         action
+    }
+
+    pub fn with_row_ids(&self, row_ids: RowIds) -> TableFile {
+        TableFile { add: Arc::new(DataFile { row_ids, ..DataFile::clone(&self.add) }), rows: self.rows }
     }
 
     /// This file, which has `rows` rows, with another deletion vector.

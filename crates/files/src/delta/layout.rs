@@ -2,7 +2,7 @@
 
 use super::PATH;
 use super::files::TableFile;
-use super::log::{DataFile, PartitionValues};
+use super::log::{DataFile, PartitionValues, RowIds};
 use super::properties;
 use super::schema::{TableDefinition, physical_schema, struct_type};
 use super::statistics::{StatisticsColumns, statistics};
@@ -14,7 +14,7 @@ use crate::lake::binding::Binding;
 use crate::lake::columns::Columns;
 use crate::lake::evolution::{AUTO_CREATE, DeclaredTable, SchemaEditor};
 use crate::lake::fields::{created_columns, id_of};
-use crate::lake::{Signature, TableLayout, parse_flag};
+use crate::lake::{Signature, TableLayout};
 use crate::storage::{Location, Storage};
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
@@ -30,17 +30,25 @@ use highwater_format::parquet::{ParquetWriter, Settings};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Table features that require nothing of this writer, or nothing unless [`check_writable`] finds them in use.
+/// Table features whose rules this writer follows, or that require nothing unless [`check_writable`] finds them in use.
 const WRITER_FEATURES: &[&str] = &[
+    "allowColumnDefaults",
     "appendOnly",
     "changeDataFeed",
     "checkConstraints",
+    "checkpointProtection",
     "clustering",
+    "collations",
+    "collations-preview",
     "columnMapping",
     "deletionVectors",
     "domainMetadata",
     "generatedColumns",
+    "icebergCompatV1",
+    "icebergCompatV2",
+    "icebergCompatV3",
     "identityColumns",
+    "inCommitTimestamp",
     "invariants",
     "rowTracking",
     "timestampNtz",
@@ -52,6 +60,10 @@ const WRITER_FEATURES: &[&str] = &[
     "variantType",
     "variantType-preview",
 ];
+
+/// The properties of UniForm. Its writers keep Iceberg's metadata beside the log, so Iceberg's readers would miss this writer's rows.
+const UNIFORM: [&str; 3] =
+    ["delta.enableIcebergCompatV1", "delta.enableIcebergCompatV2", "delta.enableIcebergCompatV3"];
 
 /// Beginnings of keys in the metadata of columns that bind writers, and the names of those features.
 const COLUMN_RULES: &[(&str, &str)] = &[
@@ -144,8 +156,9 @@ impl Declaration {
     pub fn definition(&self, snapshot: &Snapshot) -> Result<TableDefinition> {
         check_writable(snapshot)?;
         let mut table = TableDefinition::of(snapshot)?;
-        if self.upserts {
-            check_replaceable(snapshot, &table)?;
+        if self.upserts && properties::may_be_enabled(snapshot, properties::APPEND_ONLY) {
+            return Err(Error::invalid("upserts into a table with delta.appendOnly are not supported")
+                .help("remove that from the table; to append all rows of a key, leave the PRIMARY KEY out"));
         }
         table.may_rewrite = (self.allows_rewrites || table.is_enabled(REWRITES)) && !table.has_feature("rowTracking");
         Ok(table)
@@ -238,7 +251,15 @@ impl Declaration {
 
     fn columns(&self, table: &TableDefinition, former: &Binding) -> Result<Columns> {
         let fields = table.fields()?;
-        Columns::fit(self.table.columns.fields(), self.table.bind(former, &fields), &fields, &|_| Ok(None))
+        // A default is an expression in Spark's SQL.
+        let refuse_default = |field: &Field| {
+            if !table.has_default(field.name()) {
+                return Ok(None);
+            }
+            Err(Error::invalid(format!("column \"{}\" has a default, and is not declared", field.name()))
+                .help("declare it"))
+        };
+        Columns::fit(self.table.columns.fields(), self.table.bind(former, &fields), &fields, &refuse_default)
     }
 
     fn fit(&self, table: &TableDefinition, columns: Columns, key: &[usize]) -> Result<DeltaLayout> {
@@ -265,20 +286,6 @@ impl Declaration {
     }
 }
 
-/// Refuses a table whose rows cannot be replaced.
-fn check_replaceable(snapshot: &Snapshot, table: &TableDefinition) -> Result<()> {
-    // A value that cannot be parsed may have been meant as true.
-    let obstacle = if properties::values(snapshot, "delta.appendOnly").any(|text| parse_flag(text) != Some(false)) {
-        "delta.appendOnly"
-    } else if table.has_feature("rowTracking") {
-        "the feature rowTracking"
-    } else {
-        return Ok(());
-    };
-    Err(Error::invalid(format!("upserts into a table with {obstacle} are not supported"))
-        .help("remove that from the table, or write to another one"))
-}
-
 /// Refuses a table whose rules for writers are not implemented here.
 fn check_writable(snapshot: &Snapshot) -> Result<()> {
     let (table, properties) = (snapshot.table_configuration(), snapshot.metadata_configuration());
@@ -288,6 +295,8 @@ fn check_writable(snapshot: &Snapshot) -> Result<()> {
         format!("writer version {}", table.protocol().min_writer_version())
     } else if let Some(feature) = features.find(|feature| !WRITER_FEATURES.contains(&feature.as_str())) {
         format!("the feature {feature}")
+    } else if let Some(property) = UNIFORM.iter().find(|name| properties::may_be_enabled(snapshot, name)) {
+        format!("UniForm ({property})")
     } else if let Some((_, name)) = COLUMN_RULES.iter().find(|(key, _)| in_schema(key)) {
         (*name).to_owned()
     } else if properties.keys().any(|key| key.starts_with("delta.constraints.")) {
@@ -360,8 +369,14 @@ impl DeltaLayout {
         let name = format!("{}{}", ascii_directory(&part.partition), self.signature.new_name("part", "parquet"));
         let stats = Some(statistics(part, stored, &self.statistics_columns)?);
         part.upload(&self.location.connect()?, &format!("{}{name}", self.location.directory()))?;
-        let file =
-            DataFile { path: url_encoded(&name), size: part.size, partition_values, deletion_vector: None, stats };
+        let file = DataFile {
+            path: url_encoded(&name),
+            size: part.size,
+            partition_values,
+            deletion_vector: None,
+            stats,
+            row_ids: RowIds::default(),
+        };
         Ok(TableFile::new(file))
     }
 

@@ -97,6 +97,17 @@ pub(super) struct DataFile {
     /// JSON. The names of splits leave it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stats: Option<String>,
+    /// Only a writer needs them, and reads them from the log.
+    #[serde(flatten, skip_serializing)]
+    pub row_ids: RowIds,
+}
+
+/// The id of a file's first row and the version that has added it, in a table with row tracking.
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RowIds {
+    pub base_row_id: Option<i64>,
+    pub default_row_commit_version: Option<Version>,
 }
 
 /// A data file as Delta Kernel's scan describes it.
@@ -113,6 +124,8 @@ struct ScanRow {
 #[serde(rename_all = "camelCase")]
 struct ConstantValues {
     partition_values: Option<PartitionValues>,
+    #[serde(flatten)]
+    row_ids: RowIds,
 }
 
 /// The result of [`Log::list`].
@@ -172,6 +185,7 @@ impl Log {
         rows.sort_by(|a, b| (a.modification_time, &a.file.path).cmp(&(b.modification_time, &b.file.path)));
         let file = |row: ScanRow| DataFile {
             partition_values: row.file_constant_values.partition_values.unwrap_or_default(),
+            row_ids: row.file_constant_values.row_ids,
             ..row.file
         };
         Ok(rows.into_iter().map(file).collect())

@@ -16,7 +16,7 @@ use std::time::Duration;
 pub(super) const MARKER_RETENTION: &str = "delta.setTransactionRetentionDuration";
 pub(super) const AUTO_COMPACT: &str = "delta.autoOptimize.autoCompact";
 pub(super) const DELETION_VECTORS: &str = "delta.enableDeletionVectors";
-const APPEND_ONLY: &str = "delta.appendOnly";
+pub(super) const APPEND_ONLY: &str = "delta.appendOnly";
 const FILE_SIZE: &str = "delta.targetFileSize";
 const FILE_RETENTION: &str = "delta.deletedFileRetentionDuration";
 const LOG_RETENTION: &str = "delta.logRetentionDuration";
@@ -78,6 +78,10 @@ impl Declared {
         all.extend(upserts.then_some((DELETION_VECTORS, "true")));
         all.extend(self.0.iter().map(|(name, value)| (*name, value.as_str())));
         all
+    }
+
+    pub fn is_append_only(&self) -> bool {
+        self.0.get(APPEND_ONLY).is_some_and(|value| value == "true")
     }
 
     pub fn sets_file_retention(&self) -> bool {
@@ -163,6 +167,11 @@ impl Retention {
 pub(super) fn values<'a>(snapshot: &'a Snapshot, name: &'a str) -> impl Iterator<Item = &'a str> {
     let properties = snapshot.metadata_configuration().iter();
     properties.filter(move |(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+}
+
+/// True if the flag `name` is set to anything but false. A value that cannot be parsed may have been meant as true.
+pub(super) fn may_be_enabled(snapshot: &Snapshot, name: &str) -> bool {
+    values(snapshot, name).any(|text| parse_flag(text) != Some(false))
 }
 
 /// True if the flag `name` is set to true.

@@ -104,6 +104,12 @@ impl TableDefinition {
         self.protocol["writerFeatures"].as_array().is_some_and(|features| features.contains(&json!(name)))
     }
 
+    /// True if the column with this `name` has a default value.
+    pub fn has_default(&self, name: &str) -> bool {
+        let mut columns = self.schema["fields"].as_array().into_iter().flatten();
+        columns.any(|column| column["name"] == name && !column["metadata"]["CURRENT_DEFAULT"].is_null())
+    }
+
     pub fn has_column_mapping(&self) -> bool {
         self.property(MAPPING_MODE).is_some_and(|mode| !mode.eq_ignore_ascii_case("none"))
     }

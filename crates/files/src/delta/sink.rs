@@ -1,14 +1,14 @@
 //! The sink of a Delta table.
 
-use super::UPSERT;
 use super::commit::{DeltaLog, alter_table, load};
 use super::files::TableFile;
 use super::layout::Declaration;
 use super::log::Log;
+use super::properties;
 use crate::file::is_at_least_once;
 use crate::lake::evolution::DeclaredTable;
 use crate::lake::removal::delete_table;
-use crate::lake::sink::{LakeSink, upsert_key};
+use crate::lake::sink::{LakeSink, UPSERT, upsert_key};
 use crate::lake::{TableFormat, TableLayout, TableLog};
 use highwater_connector::probe::Probe;
 use highwater_connector::schema_change::SchemaChange;
@@ -16,15 +16,20 @@ use highwater_connector::{Sink, Table};
 use highwater_core::error::Result;
 use highwater_core::time::Clock;
 use std::sync::Arc;
-use tracing::warn;
 
 /// The sink that `table` describes, for a query that is `updating` or not.
 pub(super) fn sink_of_rows(table: &Table, updating: bool) -> Result<Arc<dyn Sink>> {
-    let key = upsert_key(table, updating, &UPSERT)?;
+    let mut key = upsert_key(table, updating)?;
+    // A definition that forbids deletes has chosen to keep all rows of a key.
+    if !updating
+        && !table.options.is_given(&UPSERT)
+        && properties::Declared::of(&table.options, false)?.is_append_only()
+    {
+        key.clear();
+    }
     let format = DeltaFormat {
         declaration: Arc::new(Declaration::of(table, &key)?),
         needs_markers: !is_at_least_once(&table.options),
-        ignores_key: key != table.primary_key && !table.options.is_given(&UPSERT),
     };
     Ok(Arc::new(LakeSink::new(format, table, key)?))
 }
@@ -33,7 +38,6 @@ struct DeltaFormat {
     declaration: Arc<Declaration>,
     /// True for exactly once.
     needs_markers: bool,
-    ignores_key: bool,
 }
 
 impl TableFormat for DeltaFormat {
@@ -83,6 +87,11 @@ impl TableFormat for DeltaFormat {
         log.latest()?.map_or(Ok(Vec::new()), |snapshot| log.transactions(&snapshot))
     }
 
+    fn has_property(&self, name: &str, _clock: &Arc<dyn Clock>) -> Result<bool> {
+        let snapshot = Log::open(&self.declaration.location)?.latest()?;
+        Ok(snapshot.is_some_and(|snapshot| properties::values(&snapshot, name).next().is_some()))
+    }
+
     fn has_files(&self, _clock: &Arc<dyn Clock>) -> Result<bool> {
         let log = Log::open(&self.declaration.location)?;
         let Some(snapshot) = log.latest()? else { return Ok(false) };
@@ -90,15 +99,7 @@ impl TableFormat for DeltaFormat {
     }
 
     fn open(&self, markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<TableFile>>> {
-        let log = DeltaLog::open(&self.declaration, markers, self.needs_markers, clock)?;
-        if self.ignores_key {
-            let path = format!("{}{}", self.declaration.location.origin, self.declaration.location.key);
-            warn!(
-                path,
-                "rows with the same PRIMARY KEY are all appended; with 'write.upsert.enabled' = 'true' they replace each other"
-            );
-        }
-        Ok(Box::new(log))
+        Ok(Box::new(DeltaLog::open(&self.declaration, markers, self.needs_markers, clock)?))
     }
 
     fn describe_in(&self, probe: &mut Probe) {

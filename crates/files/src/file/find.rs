@@ -175,10 +175,19 @@ fn is_metadata(name: &str) -> bool {
     !name.contains('=') && METADATA_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// The log that the directory of `path` has if it is a Delta table.
-pub(super) fn delta_log(path: &str) -> String {
+/// The kind and the connector of the lake table that has `path` among its data files, if there is one. `list` gives the names in a
+/// directory.
+pub(super) fn lake_around(path: &str, list: impl Fn(&str) -> Vec<String>) -> Option<(&'static str, &'static str)> {
     let fixed = path.split(['*', '?', '[']).next().unwrap_or_default();
-    format!("{}_delta_log/", &fixed[..fixed.rfind('/').map_or(0, |slash| slash + 1)])
+    let mut directories = Vec::from_iter(fixed.split_inclusive('/').filter(|name| name.ends_with('/')));
+    while directories.pop_if(|name| name.contains('=')).is_some() {}
+    if !list(&format!("{}_delta_log/", directories.concat())).is_empty() {
+        return Some(("a Delta", "delta"));
+    }
+    directories.pop_if(|name| *name == "data/");
+    let metadata = list(&format!("{}metadata/", directories.concat()));
+    let has = |ending: &str| metadata.iter().any(|name| name.ends_with(ending));
+    (has(".metadata.json") && has(".avro")).then_some(("an Iceberg", "iceberg"))
 }
 
 /// True if `path` can name more than one file.

@@ -181,8 +181,10 @@ impl Source for ObjectSource {
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         let names = self.discover(&[], context)?;
         let storage = self.location.connect()?;
-        let log = find::delta_log(&self.location.key);
-        self.files.warn_of_delta_table(|| storage.list(&log, None).is_ok_and(|entries| !entries.is_empty()));
+        let list = |directory: &str| -> Vec<String> {
+            storage.list(directory, None).into_iter().flatten().map(|object| object.key).collect()
+        };
+        self.files.refuse_lake_table(&self.location.key, list)?;
         match names.is_empty() && self.bounded() {
             true => Err(Error::unavailable(format!("no file matches '{}'", self.files.path))),
             false => Ok(names),

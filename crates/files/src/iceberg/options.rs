@@ -2,7 +2,7 @@
 
 use crate::file::sink::{OPEN_MAX, ROLLING_BYTES};
 use crate::lake::evolution::{AUTO_CREATE, RENAMED_FROM};
-use crate::lake::sink::{ROLLING_INTERVAL, SHUFFLE, upsert_option};
+use crate::lake::sink::{ROLLING_INTERVAL, SHUFFLE, UPSERT};
 use crate::storage;
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
 use highwater_connector::options::joined;
@@ -218,8 +218,6 @@ pub(super) const FORMAT_VERSION: OptionSpec = OptionSpec::writing(
     Preset::Is("2"),
     "the version of a table that is created; 3 has deletion vectors, which make upserts cheaper",
 );
-
-pub(super) const UPSERT: OptionSpec = upsert_option("true");
 
 pub(super) const COMPACTION: OptionSpec = OptionSpec::writing(
     "compaction-enabled",

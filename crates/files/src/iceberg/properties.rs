@@ -3,8 +3,9 @@
 //! A writer follows the table's properties. Those of the definition go into a new table; only `retention` also looks at them later.
 
 use super::metadata::{Metadata, Properties};
-use super::options::{PROPERTIES, UPSERT};
+use super::options::PROPERTIES;
 use super::retention;
+use crate::lake::sink::UPSERT;
 use crate::lake::{differing_property, parse_flag};
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
 use highwater_connector::{Options, Takes};

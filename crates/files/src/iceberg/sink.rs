@@ -11,7 +11,7 @@ use super::deletes::{DeleteCache, deleted_positions, write_position_deletes, wri
 use super::layout::{Declaration, IcebergLayout};
 use super::manifest::{Content, Manifest, read_list};
 use super::metadata::{Change, MAIN, Metadata, Properties};
-use super::options::{BRANCH, COMPACTION, DATABASE, TABLE, UPSERT};
+use super::options::{BRANCH, COMPACTION, DATABASE, TABLE};
 use super::properties::{can_write_all_columns, is_copy_on_write};
 use super::read::FileReader;
 use super::rollback::RollbackDetector;
@@ -44,7 +44,7 @@ pub(super) fn sink(table: &highwater_connector::Table, updating: bool) -> Result
     if table.options.text(&BRANCH).is_some_and(|branch| branch != MAIN) {
         return Err(table.options.wrong(&BRANCH, "only branch 'main' can be written").help("write to another table"));
     }
-    let key = upsert_key(table, updating, &UPSERT)?;
+    let key = upsert_key(table, updating)?;
     let declaration = Arc::new(Declaration::of(table)?);
     let format = IcebergFormat {
         address: Address::for_writing(&table.options, &declaration.retention)?,
@@ -178,6 +178,11 @@ impl TableFormat for IcebergFormat {
     fn all_markers(&self, clock: &Arc<dyn Clock>) -> Result<Vec<(String, i64)>> {
         let Some(metadata) = self.address.table(clock).load_with_retries()? else { return Ok(Vec::new()) };
         Ok(metadata.properties.keys().filter_map(|name| Some((name.clone(), metadata.property(name)?))).collect())
+    }
+
+    fn has_property(&self, name: &str, clock: &Arc<dyn Clock>) -> Result<bool> {
+        let metadata = self.address.table(clock).load_with_retries()?;
+        Ok(metadata.is_some_and(|metadata| metadata.properties.contains_key(name)))
     }
 
     fn has_files(&self, clock: &Arc<dyn Clock>) -> Result<bool> {

@@ -52,7 +52,7 @@ pub trait SchemaEditor {
 
 /// The part of a sink's declaration that is the same for all formats.
 pub struct DeclaredTable {
-    name: String,
+    pub name: String,
     /// The columns under their declared names.
     pub columns: SchemaRef,
     /// See [`created_columns`].

@@ -46,17 +46,18 @@ pub const SHUFFLE: OptionSpec = OptionSpec::writing(
     "whether appended rows go to the workers by partition, which makes fewer files; a busy partition gets several writers unless you set `true` yourself",
 );
 
-/// The option `write.upsert.enabled`, with its default.
-pub const fn upsert_option(preset: &'static str) -> OptionSpec {
-    let about = "whether append-only rows replace existing rows with the same PRIMARY KEY; the rows of an updating result always do";
-    OptionSpec::writing("write.upsert.enabled", Takes::Flag, Preset::Is(preset), about)
-}
+pub const UPSERT: OptionSpec = OptionSpec::writing(
+    "write.upsert.enabled",
+    Takes::Flag,
+    Preset::Is("true"),
+    "with `false`, append-only rows are appended although the table has a `PRIMARY KEY`",
+);
 
-/// The columns of `table` by which rows replace each other; none if they are appended. `option` is from [`upsert_option`].
-pub fn upsert_key(table: &Table, updating: bool, option: &OptionSpec) -> Result<Vec<usize>> {
-    let upserts = table.options.flag(option)?;
-    if upserts && table.options.is_given(option) && table.primary_key.is_empty() {
-        return Err(table.options.wrong(option, "the table has no PRIMARY KEY").help("declare one after the columns"));
+/// The columns of `table` by which rows replace each other; none if they are appended.
+pub fn upsert_key(table: &Table, updating: bool) -> Result<Vec<usize>> {
+    let upserts = table.options.flag(&UPSERT)?;
+    if upserts && table.options.is_given(&UPSERT) && table.primary_key.is_empty() {
+        return Err(table.options.wrong(&UPSERT, "the table has no PRIMARY KEY").help("declare one after the columns"));
     }
     Ok(if updating || upserts { table.primary_key.clone() } else { Vec::new() })
 }
@@ -176,6 +177,21 @@ impl<T: TableFormat> Sink for LakeSink<T> {
 
     fn has_rows(&self, context: &Context) -> Result<bool> {
         self.table.has_files(&context.clock)
+    }
+
+    fn has_rows_of_others(&self, pipeline: Option<&str>, context: &Context) -> Result<bool> {
+        if !self.has_rows(context)? {
+            return Ok(false);
+        }
+        let Some(pipeline) = pipeline else { return Ok(true) };
+        let declared = self.table.declared();
+        let markers = self.table.all_markers(&context.clock)?;
+        let writers = Vec::from_iter(markers.iter().filter_map(|(name, _)| shard_of(name)));
+        if writers.is_empty() {
+            // Without checkpoints a sink writes no markers, and only its binding tells of it.
+            return Ok(!self.table.has_property(&declared.property(), &context.clock)?);
+        }
+        Ok(!writers.iter().any(|writer| writer.pipeline == pipeline && writer.table == declared.name))
     }
 
     fn probe(&self, probe: &mut Probe) {

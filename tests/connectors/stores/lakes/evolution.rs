@@ -20,12 +20,12 @@ fn alter(table: &Definition, changes: &str) {
 }
 
 /// The actions called `name` in all commits of a Delta table.
-fn actions(table: &Definition, name: &str) -> Vec<Value> {
+pub(super) fn actions(table: &Definition, name: &str) -> Vec<Value> {
     let log: String = table.files_like("0*.json").iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     log.lines().filter_map(|line| serde_json::from_str::<Value>(line).unwrap().get(name).cloned()).collect()
 }
 
-fn commit_action(table: &Definition, action: &Value) {
+pub(super) fn commit_action(table: &Definition, action: &Value) {
     let version = table.files_like("0*.json").len();
     fs::write(table.folder().join(format!("_delta_log/{version:020}.json")), format!("{action}\n")).unwrap();
 }
@@ -216,19 +216,55 @@ fn upserts_write_a_change_data_feed() {
 }
 
 #[test]
-fn appended_rows_get_fresh_row_ids() {
+fn append_only_rows_replace_those_with_their_key() {
     let folder = tempfile::tempdir().unwrap();
-    let table = server::local(&folder).delta().with("write.upsert.enabled", "false");
-    let mut run = Run::start(&table, 1);
-    let features = ["rowTracking", "domainMetadata"];
-    commit_action(
-        &table,
-        &json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 7, "writerFeatures": features}}),
-    );
-    run.commit(&inserts(0..3));
-    run.commit(&inserts(3..5));
-    assert_eq!(Vec::from_iter(actions(&table, "add").iter().map(|add| add["baseRowId"].clone())), [0, 3]);
-    assert_refused(Run::with_clock(&table.with("write.upsert.enabled", "true"), 1, context().clock), "rowTracking");
+    let rows_after_two_inserts = |table: Definition| {
+        for status in ["open", "paid"] {
+            insert(&table, "(id INT, status STRING, PRIMARY KEY (id) NOT ENFORCED)", &format!("(1, '{status}')"))
+                .unwrap();
+        }
+        query("", &table, "SELECT status FROM t").concat().replace(['"', '{', '}'], "").replace("status:", " ")
+    };
+    let delta = || server::local(&folder).delta();
+    assert_eq!(rows_after_two_inserts(delta()), " paid");
+    assert_eq!(rows_after_two_inserts(in_directory(server::local(&folder))), " paid");
+    assert_eq!(rows_after_two_inserts(delta().with("write.upsert.enabled", "false")), " open paid");
+    assert_eq!(rows_after_two_inserts(delta().with("delta.appendOnly", "true")), " open paid");
+}
+
+#[test]
+fn a_key_column_that_would_round_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let keyed = |kind: &str| format!("(k {kind}, PRIMARY KEY (k) NOT ENFORCED)");
+    for (stored, declared) in [("DECIMAL(9, 1)", "DECIMAL(9, 2)"), ("FLOAT", "DOUBLE"), ("BIGINT", "DECIMAL(9, 2)")] {
+        for table in [in_directory(server::local(&folder)), server::local(&folder).delta()] {
+            insert(&table, &keyed(stored), "(1)").unwrap();
+            let log = insert(&table.with("sink.auto-create", "false"), &keyed(declared), "(1.01), (1.02)").unwrap_err();
+            assert!(log.contains("column \"k\" is declared as"), "{log}");
+        }
+    }
+    // A partition's value is stored as text.
+    let table = server::local(&folder).delta();
+    let columns = "(k TIMESTAMP(6), n INT, PRIMARY KEY (k) NOT ENFORCED) PARTITIONED BY (k)";
+    for micros in [1, 2, 1] {
+        insert(&table, columns, &format!("(TIMESTAMP '2026-01-01 00:00:00.00000{micros}', 0)")).unwrap();
+    }
+    assert_eq!(query("", &table, "SELECT count(*) AS n, count(DISTINCT k) AS k FROM t"), [r#"{"n":2,"k":2}"#]);
+}
+
+#[test]
+fn the_file_connector_refuses_the_files_of_a_table() {
+    let folder = tempfile::tempdir().unwrap();
+    for (table, data) in [(in_directory(server::local(&folder)), "data/"), (server::local(&folder).delta(), "")] {
+        Run::start(&table.with("partition.by", "kind"), 1).commit(&[(1, Some((Some("a"), 1)))]);
+        let root = table.folder().display().to_string();
+        let root = root.trim_end_matches('/');
+        for path in [format!("{root}/**/*.parquet"), format!("{root}/{data}kind=a/"), format!("{root}*/**/*.parquet")] {
+            let files = Definition::default().with("path", &path).files("parquet");
+            let advice = format!("read the table with 'connector' = '{}'", table.0["connector"]);
+            assert_refused(files.lake_source().splits(&context()), &advice);
+        }
+    }
 }
 
 #[test]

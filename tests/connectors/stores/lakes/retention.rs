@@ -26,7 +26,7 @@ pub(super) fn set_property(table: &Definition, name: &str, value: &str) {
     fs::write(commits[0].with_file_name(format!("{:020}.json", commits.len())), format!("{action}\n")).unwrap();
 }
 
-fn set_age(files: &[PathBuf], days: u32) {
+pub(super) fn set_age(files: &[PathBuf], days: u32) {
     for path in files {
         fs::File::open(path).unwrap().set_modified(SystemTime::now() - days * 24 * HOUR).unwrap();
     }
