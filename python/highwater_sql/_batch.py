@@ -25,6 +25,10 @@ class Batch(Protocol):
     """The new rows in the table's format."""
     row_ids: list[str]
     """An ID for each new row, which is as stable as that of the batch."""
+    precisions: dict[str, int]
+    """The digits of a second in the columns that declare them, such as a TIMESTAMP(3)."""
+    is_at_least_once: bool
+    """True if the table has `'delivery' = 'at-least-once'`, and so accepts that rows are repeated."""
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
         """Iterates over `rows`."""

@@ -5,7 +5,7 @@ from decimal import Decimal
 from typing import Any
 
 import pyarrow as pa
-from highwater_sql.connectors._clickhouse_types import convert, rounded
+from highwater_sql.connectors._clickhouse_types import convert, rounded, rounds
 
 NOON = datetime(2026, 1, 2, 12, tzinfo=UTC)
 ENUM = r"Enum8('a' = 1, 'it\'s, (b)' = 2)"
@@ -104,3 +104,17 @@ def test_only_times_and_fractions_for_floats_are_rounded() -> None:
         assert convert(rounded(array_of(value), kind), kind).to_pylist() == [expected], kind
     for kind, value in [("Float32", 1e300), ("Float32", 2**24 + 1), ("Date", late), ("Decimal(9, 2)", 0.125)]:
         assert convert(rounded(array_of(value), kind), kind) is None, kind
+
+
+def test_a_type_rounds_if_it_has_fewer_digits_than_are_declared() -> None:
+    time_type, cents = pa.timestamp("us"), pa.decimal128(12, 2)
+    for kind, precision, exact, coarse in [
+        (time_type, None, "DateTime64(6, 'UTC')", "DateTime64(3)"),
+        (time_type, 3, "Nullable(DateTime64(3))", "LowCardinality(Nullable(DateTime('UTC')))"),
+        (time_type, 0, "DateTime", "Date"),
+        (cents, None, "Decimal(18, 2)", "Decimal(18, 1)"),
+        (cents, None, "Float64", "Float32"),
+        (cents, None, "String", "Int64"),
+        (pa.float64(), None, "Float64", "Float32"),
+    ]:
+        assert not rounds(kind, precision, exact) and rounds(kind, precision, coarse), (exact, coarse)

@@ -21,7 +21,7 @@ import httpx
 import pyarrow as pa
 import pytest
 from highwater_sql import RefusedBatchError, RefusedRowsError, TemporaryError
-from highwater_sql.connectors import clickhouse, http_poll, mqtt, opensearch
+from highwater_sql.connectors import clickhouse, elasticsearch, http_poll, mqtt, opensearch, sse, websocket
 from test_clickhouse_types import FITTING, NOON, array_of
 from test_connectors import CHECKPOINTS, FILES, RUN
 from websockets.exceptions import ConnectionClosed
@@ -197,6 +197,55 @@ def test_a_page_without_records_is_empty_unless_the_path_is_misspelt(caplog):
         assert first_records(None, {"data": {"items": []}}, elsewhere) == [{"n": 7}] and "no field" in caplog.text
         with pytest.raises(ValueError, match="no field 'data.items', but a list elsewhere"):
             first_records(None, elsewhere)
+
+
+class Redirects(BaseHTTPRequestHandler):
+    """Notes the key of each request. It redirects a path that its server's `moved` has, and answers others with an event."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        self.server.keys.append(self.headers["X-Key"])
+        location, body = self.server.moved.get(self.path), b"data: 1\n\n"
+        self.send_response(302 if location else 200)
+        if location:
+            self.send_header("Location", location)
+        self.send_header("Content-Type", "text/event-stream")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+@pytest.mark.parametrize("source", [http_poll.responses, sse.events, websocket.messages])
+def test_headers_do_not_follow_a_redirect_to_another_origin(source):
+    own, other = (ThreadingHTTPServer(("127.0.0.1", 0), Redirects) for _ in range(2))
+    own.keys, other.keys = [], []
+    scheme = "ws" if source is websocket.messages else "http"
+    with serving(own) as own_address, serving(other) as other_address:
+        own.moved = {"/": "/old", "/old": f"{scheme}://{other_address}/"}
+        other.moved = {"/": "/new"}
+        if source is websocket.messages:
+            with pytest.raises(ValueError, match="another origin"):
+                next(source(f"ws://{own_address}/", header={"X-Key": "k"}))
+        else:
+            next(source(None, f"http://{own_address}/", header={"X-Key": "k"}))
+    assert (own.keys, other.keys) == (["k", "k"], [] if source is websocket.messages else [None, None])
+
+
+def test_a_login_argument_without_effect_is_refused(project):
+    address = f"127.0.0.1:{project.free_port()}"
+    with_users = [
+        lambda **login: mqtt.Publisher(f"mqtt://{address}", "t", **login),
+        lambda **login: mqtt.Subscriber(f"mqtt://{address}", ["t"], "a", **login),
+        lambda **login: opensearch.Index([f"http://{address}"], "t", **login),
+        lambda **login: elasticsearch.Index([f"http://{address}"], "t", **login),
+    ]
+    for connect in [*with_users, lambda **login: clickhouse.Table(f"http://{address}", "t", **login)]:
+        with pytest.raises(ValueError, match="'arg.ca-file' has no effect without TLS"):
+            connect(ca_file="ca.pem")
+    for connect in with_users:
+        with pytest.raises(ValueError, match="'arg.password' has no effect without a user"):
+            connect(password="made-up")
 
 
 def test_a_websocket_subscribes_on_each_connection(project):
@@ -414,7 +463,7 @@ def test_clickhouse_gets_large_batches_in_parts_and_no_row_twice(project):
 
         table = ClickHouseTable(
             server,
-            "(at DateTime64(3), n Int64, m Int64 MATERIALIZED intDiv(1, n)) ENGINE = ReplacingMergeTree ORDER BY (at, n)",
+            "(at DateTime64(6), n Int64, m Int64 MATERIALIZED intDiv(1, n)) ENGINE = ReplacingMergeTree ORDER BY (at, n)",
             ["at", "n"],
         )
         with pytest.raises(RefusedBatchError, match="TOO_BIG_AST"):
@@ -436,37 +485,73 @@ class ClickHouseTable:
     def query(self, statement):
         return httpx.post(self.server.url, content=statement, timeout=60).raise_for_status().text.splitlines()
 
-    def write(self, rows, deletes=()):
-        self.sink.write(SimpleNamespace(arrow=pa.table(rows), deletes=list(deletes), key=self.key, id=str(uuid4())))
+    def write(self, rows, deletes=(), precisions=None, is_at_least_once=False):
+        declared = {"key": self.key, "precisions": precisions or {}, "is_at_least_once": is_at_least_once}
+        self.sink.write(SimpleNamespace(arrow=pa.table(rows), deletes=list(deletes), id=str(uuid4()), **declared))
 
 
 def test_clickhouse_stores_what_the_sink_accepts_exactly(project):
     with Server(project, sys.executable, HERE / "clickhouse.py") as server:
         for kind, value, printed in FITTING:
             table = ClickHouseTable(server, f"(v {kind}) ENGINE = Memory")
-            table.write({"v": array_of(value)})
+            table.write({"v": array_of(value)}, is_at_least_once=True)
             assert table.query("SELECT toString(v) FROM o FORMAT TSVRaw") == [printed], kind
-            if not re.match("Array|Map|Tuple|Nullable|Time", kind):
+            if not re.match("Array|Map|Tuple|Nullable|Time", kind) and not clickhouse.rounds(array_of(value).type, 0, kind):
                 table = ClickHouseTable(server, f"(v {kind}) ENGINE = ReplacingMergeTree ORDER BY v", ["v"])
-                table.write({"v": array_of(value)})
+                table.write({"v": array_of(value)}, precisions={"v": 0})
                 table.write({"v": array_of(value)[:0]}, [{"v": array_of(value)[0].as_py()}])
                 assert table.query("SELECT count() FROM o") == ["0"], kind
 
         table = ClickHouseTable(server, "(at DateTime64(3), n Int32) ENGINE = ReplacingMergeTree ORDER BY at", ["at"])
         with pytest.raises(RefusedRowsError) as refusal:
-            table.write({"at": [NOON] * 3, "n": [1, 5_000_000_000, None]}, [{"at": NOON.replace(microsecond=1)}])
+            table.write({"at": [NOON] * 3, "n": [1, 5_000_000_000, None]}, [{"at": NOON.replace(microsecond=1)}], {"at": 3})
         reasons = refusal.value.reasons
         assert reasons[1].startswith("column 'n' of `default`.`o` has the type Int32, which cannot hold 5000000000 exactly; ")
         assert sorted(reasons) == [1, 2, 3] and table.query("SELECT * FROM o") == []
 
 
-def test_clickhouse_warns_of_a_version_column_that_the_pipeline_writes(project, caplog):
+def test_clickhouse_refuses_a_version_column_that_an_update_can_lower(project):
     with Server(project, sys.executable, HERE / "clickhouse.py") as server:
-        definition = "(k Int64, v UInt32 DEFAULT toUInt32(now())) ENGINE = ReplacingMergeTree(v) ORDER BY k"
-        ClickHouseTable(server, definition, ["k"]).write({"k": [1]})
-        assert "highest" not in caplog.text
-        ClickHouseTable(server, definition, ["k"]).write({"k": [1], "v": [2]})
-        assert "keeps the row with the highest 'v'" in caplog.text
+
+        def table(version):
+            return ClickHouseTable(server, f"(k Int64, n UInt32, v UInt32 {version}) ENGINE = ReplacingMergeTree(v) ORDER BY k", ["k"])
+
+        table("DEFAULT toUInt32(now())").write({"k": [1], "n": [2]})
+        with pytest.raises(ValueError, match="highest 'v', so an update that lowers 'v'"):
+            table("DEFAULT toUInt32(now())").write({"k": [1], "n": [2], "v": [2]})
+        with pytest.raises(ValueError, match="highest 'v', so an update that lowers 'n'"):
+            table("MATERIALIZED n + 1").write({"k": [1], "n": [2]})
+
+
+def test_clickhouse_refuses_a_table_that_would_keep_a_repeated_batch(project):
+    def insert(more=""):
+        sink = options("sink", "clickhouse", url=server.url, table="o").replace(")", f"{more})")
+        project.write("p.sql", f"CREATE TABLE o {sink} AS SELECT 1 AS n;")
+        return project.run(*RUN, "--no-restart")
+
+    with Server(project, sys.executable, HERE / "clickhouse.py") as server:
+        table = ClickHouseTable(server, "(n Int64) ENGINE = MergeTree ORDER BY n")
+        refused = insert()
+        assert refused.returncode != 0 and table.query("SELECT n FROM o") == []
+        table.query(re.search("run (ALTER TABLE .*?), or accept", refused.stderr)[1])
+        assert insert().returncode == 0 and table.query("SELECT n FROM o") == ["1"]
+
+        table = ClickHouseTable(server, "(n Int64) ENGINE = Memory")
+        assert "the engine Memory has no deduplication" in insert().stderr
+        assert insert(", 'delivery' = 'at-least-once'").returncode == 0 and table.query("SELECT n FROM o") == ["1"]
+        ClickHouseTable(server, "(n Int64) ENGINE = ReplacingMergeTree ORDER BY n").write({"n": [1]})
+
+
+def test_clickhouse_refuses_a_key_column_with_fewer_digits_than_are_declared(project):
+    def insert(kind):
+        sink = options("sink", "clickhouse", url=server.url, table="o")
+        project.write("p.sql", f"CREATE TABLE o (at {kind} PRIMARY KEY) {sink}; INSERT INTO o VALUES (TIMESTAMP '2026-01-02 03:04:05');")
+        return project.run(*RUN, "--no-restart")
+
+    with Server(project, sys.executable, HERE / "clickhouse.py") as server:
+        table = ClickHouseTable(server, "(at DateTime('UTC')) ENGINE = ReplacingMergeTree ORDER BY at")
+        assert "would round different keys to one" in insert("TIMESTAMP(3)").stderr
+        assert insert("TIMESTAMP(0)").returncode == 0 and table.query("SELECT at FROM o") == ["2026-01-02 03:04:05"]
 
 
 def test_clickhouse_keeps_one_row_for_each_key(project):

@@ -85,6 +85,29 @@ def rounded(values: pa.Array, target: str) -> pa.Array:
     return values
 
 
+def rounds(kind: pa.DataType, precision: int | None, target: str) -> bool:
+    """True if `target` has fewer digits than `kind`. `precision` is the number of digits of a second that a time declares."""
+    name, _, rest = target.partition("(")
+    arguments = split_list(rest[:-1])
+    if name in ("Nullable", "LowCardinality"):
+        return rounds(kind, precision, arguments[0])
+    if pa.types.is_timestamp(kind) and name in ("Date", "Date32"):
+        return True
+    if name in ("Float32", "Float64", "BFloat16"):
+        if pa.types.is_floating(kind):
+            return bool(kind.bit_width > int(name[-2:]))
+        return pa.types.is_decimal(kind) and bool(kind.precision > {"BFloat16": 2, "Float32": 6, "Float64": 15}[name])
+    if name in ("Decimal", "DateTime64", "Time64"):
+        kept = int(arguments[1 if name == "Decimal" else 0])
+    elif re.fullmatch(r"U?Int\d+|DateTime|Time", name):
+        kept = 0
+    else:
+        return False
+    if pa.types.is_timestamp(kind) or pa.types.is_time(kind):
+        return min(6 if precision is None else precision, 6) > kept
+    return bool(pa.types.is_floating(kind) or (pa.types.is_decimal(kind) and kind.scale > kept))
+
+
 def convert_or_raise(values: pa.Array, target: str, is_nullable: bool = False) -> pa.Array:
     name, _, rest = target.partition("(")
     arguments = split_list(rest[:-1])

@@ -18,7 +18,8 @@ from clickhouse_connect.driver.exceptions import DatabaseError, OperationalError
 
 from .._batch import Batch
 from .._errors import RefusedBatchError, RefusedRowsError, TemporaryError
-from ._clickhouse_types import convert, rounded, split_list, unquote
+from ._clickhouse_types import convert, rounded, rounds, split_list, unquote
+from ._login import check_ca_file
 
 # ClickHouse's codes for timeouts, network errors, quotas, locks, too many queries, parts or mutations, a lack of memory or space, and
 # missing replicas or Keeper.
@@ -67,6 +68,7 @@ class Table:
     ) -> None:
         if not url.startswith(("http://", "https://")):
             raise ValueError("the URL must be that of the HTTP interface, such as http://host:8123")
+        check_ca_file(ca_file, [url])
         self.table = f"{quote_identifier(database)}.{quote_identifier(table)}"
         with marking_outages():
             self.client = clickhouse_connect.get_client(
@@ -80,11 +82,13 @@ class Table:
             self.definition = str(self.client.command(f"SHOW CREATE TABLE {self.table}"))
             described = self.client.query(f"DESCRIBE TABLE {self.table}").result_rows
             self.columns = {name: kind for name, kind, default, *_ in described if default not in ("MATERIALIZED", "ALIAS")}
+            self.expressions = {name: expression for name, _, _, expression, *_ in described}
             own_row = f"database = {literal(database)} AND name = {literal(table)}"
-            [keys] = self.client.query(f"SELECT sorting_key, partition_key FROM system.tables WHERE {own_row}").result_rows
+            [(order, engine)] = self.client.query(f"SELECT sorting_key, engine FROM system.tables WHERE {own_row}").result_rows
             own_rows = f"system.columns WHERE database = {literal(database)} AND table = {literal(table)}"
             uses = self.client.query(f"SELECT name, is_in_sorting_key, is_in_partition_key FROM {own_rows}").result_rows
-        self.order: str = keys[0]
+        self.order: str = order
+        self.engine: str = engine
         self.sorting_columns = {name for name, sorts, _ in uses if sorts}
         self.partition_columns = {name for name, _, partitions in uses if partitions}
         self.is_checked = False
@@ -94,24 +98,59 @@ class Table:
         # ClickHouse would silently drop such a column.
         if missing := set(batch.arrow.column_names) - self.columns.keys():
             raise ValueError(f"{self.table} has no column '{min(missing)}' that can be written")
-        if batch.key and "ReplacingMergeTree" not in self.definition:
+        if batch.key:
+            self.check_key(batch)
+            self.check_version(batch)
+        elif not batch.is_at_least_once:
+            self.check_deduplication()
+        self.is_checked = True
+
+    def check_key(self, batch: Batch) -> None:
+        if "ReplacingMergeTree" not in self.engine:
             raise ValueError(f"with a PRIMARY KEY, {self.table} must be a ReplacingMergeTree that is ordered by that key")
         # With fewer columns, different keys would replace each other. With more, an update would not replace its row.
         ordered = {unquote(re.sub(r" (ASC|DESC)$", "", part)) for part in split_list(self.order)}
-        if batch.key and not ordered >= set(batch.key) >= self.sorting_columns:
+        if not ordered >= set(batch.key) >= self.sorting_columns:
             raise ValueError(
                 f"{self.table} keeps one row for each value of its ORDER BY ({self.order}), "
                 f"which must have the same columns as the PRIMARY KEY ({', '.join(batch.key)}); create the table again with that order"
             )
+        for name in batch.key:
+            if rounds(batch.arrow.schema.field(name).type, batch.precisions.get(name), self.columns[name]):
+                raise ValueError(
+                    f"column '{name}' of the PRIMARY KEY has the type {self.columns[name]} in {self.table}, which would round different "
+                    "keys to one; give it more digits there, or declare it with as few, such as TIMESTAMP(0) for a DateTime"
+                )
+
+    def check_version(self, batch: Batch) -> None:
         # A replicated engine's first arguments are quoted texts.
-        version = re.search(r"ReplacingMergeTree\((?:'[^']*', )*(`[^`]*`|\w+)", self.definition)
-        if batch.key and version and unquote(version[1]) in batch.arrow.column_names:
-            message = "%s keeps the row with the highest '%s', so an update that lowers that column is lost: use an engine without a version column"
-            logging.getLogger(__name__).warning(message, self.table, unquote(version[1]))
-        if not batch.key and not re.search(r"ENGINE = (Replicated|Shared)|non_replicated_deduplication_window = [1-9]", self.definition):
-            message = "%s may get rows twice after a failure: give it the setting non_replicated_deduplication_window = 1000"
-            logging.getLogger(__name__).warning(message, self.table)
-        self.is_checked = True
+        if not (found := re.search(r"ReplacingMergeTree\((?:'[^']*', )*(`[^`]*`|\w+)", self.definition)):
+            return
+        version, written = unquote(found[1]), set(batch.arrow.column_names)
+        inputs = {version} if version in written else set(map(unquote, re.findall(r"`[^`]*`|\w+", self.expressions.get(version, ""))))
+        if changing := inputs & (written - set(batch.key)):
+            raise ValueError(
+                f"{self.table} keeps the row with the highest '{version}', so an update that lowers '{min(changing)}' would be lost; "
+                "create the table again as a ReplacingMergeTree without a version column, which keeps the row that was written last"
+            )
+
+    def check_deduplication(self) -> None:
+        """A batch is repeated after a failure, and the table must then recognize its token, or replace its rows."""
+        if "ReplacingMergeTree" in self.engine:
+            return
+        refusal = f"{self.table} would keep a batch twice that is repeated after a failure"
+        or_accept = "or accept that with 'delivery' = 'at-least-once'"
+        if not self.engine.endswith("MergeTree"):
+            raise ValueError(f"{refusal}, because the engine {self.engine} has no deduplication; write to a MergeTree, {or_accept}")
+        is_replicated = self.engine.startswith(("Replicated", "Shared"))
+        setting = "replicated_deduplication_window" if is_replicated else "non_replicated_deduplication_window"
+        own = re.search(rf"\b{setting} = '?(\d+)", self.definition)
+        # The server's configuration gives the default, and has a section of its own for replicated tables.
+        defaults = "system.replicated_merge_tree_settings" if self.engine.startswith("Replicated") else "system.merge_tree_settings"
+        with marking_outages():
+            window = own[1] if own else self.execute(f"SELECT value FROM {defaults} WHERE name = '{setting}'")
+        if str(window) == "0":
+            raise ValueError(f"{refusal}; run ALTER TABLE {self.table} MODIFY SETTING {setting} = 1000, {or_accept}")
 
     def round(self, name: str, values: pa.Array) -> pa.Array:
         """`values` with the precision of column `name`. A warning says so once."""

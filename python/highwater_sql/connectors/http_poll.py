@@ -11,6 +11,7 @@ from typing import Any
 import httpx
 
 from .._variants import DECODER
+from ._http import client_for
 from ._reconnect import CONNECTED, Connection, check_status, reconnecting
 
 MISSING = object()
@@ -35,7 +36,7 @@ def responses(
 
     def connection() -> Connection:
         nonlocal last
-        with httpx.Client(headers=header, timeout=30, follow_redirects=True) as client:
+        with client_for(url, header, httpx.Timeout(30)) as client:
             while True:
                 is_resumed = cursor and "cursor" in last
                 response = client.get(httpx.URL(url).copy_set_param(cursor_parameter or cursor, last["cursor"]) if is_resumed else url)

@@ -18,6 +18,7 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 from .._batch import Batch
 from .._errors import RefusedBatchError, RefusedRowsError, TemporaryError
 from .._variants import DECODER
+from ._login import check_ca_file, check_password
 from ._reconnect import CONNECTED, Connection, reconnecting
 
 # The broker sends no more messages while so many wait for a checkpoint.
@@ -38,6 +39,8 @@ class Broker:
         self.address = urlsplit(url)
         if self.address.scheme not in ("mqtt", "mqtts") or not self.address.hostname or self.address.username:
             raise ValueError("the URL must have the form mqtt://host:port or mqtts://host:port")
+        check_ca_file(ca_file, [self.address.geturl()], "mqtts")
+        check_password(username, password)
         self.username = username
         self.password = password
         self.ca_file = ca_file

@@ -8,6 +8,7 @@ from typing import Any
 import httpx
 from httpx_sse import connect_sse
 
+from ._http import client_for
 from ._reconnect import CONNECTED, Connection, check_status, reconnecting
 
 
@@ -20,7 +21,7 @@ def events(
         nonlocal position
         resume = {"Last-Event-ID": position.encode()} if position else {}
         with (
-            httpx.Client(headers=header, timeout=httpx.Timeout(10, read=silence), follow_redirects=True) as client,
+            client_for(url, header, httpx.Timeout(10, read=silence)) as client,
             connect_sse(client, "GET", url, headers=resume) as stream,
         ):
             check_status(stream.response.status_code)

@@ -14,7 +14,7 @@ use highwater_connector::background::BackgroundShard;
 use highwater_connector::chunks::{Refusals, Refused};
 use highwater_connector::delay::Delay;
 use highwater_connector::{
-    Changes, Context, OnSkip, Publisher, RefusedRecords, Shard, ShardName, Side, Sink, Stager, Staging, Table,
+    Changes, Context, DELIVERY, OnSkip, Publisher, RefusedRecords, Shard, ShardName, Side, Sink, Stager, Staging, Table,
 };
 use highwater_core::batch::{Batch, batch_of, column_bytes, from_arrow, with_types};
 use highwater_core::error::Result;
@@ -49,7 +49,8 @@ impl PythonSink {
             // This fails now if the format does not support the columns.
             format.encoder(&table.schema)?;
         }
-        let call = json!({ "kind": "sink", "key": table.primary_key });
+        let is_at_least_once = options.text_if_given(&DELIVERY) == Some("at-least-once");
+        let call = json!({ "kind": "sink", "key": table.primary_key, "is_at_least_once": is_at_least_once });
         let entry = ready.as_ref().map(|ready| ready.entry);
         let code = TableCode::new(options, Side::Written, entry, Arc::clone(&table.schema), call)?;
         let keyed = ready.as_ref().map_or(Changes::Keyed, |ready| ready.keyed);

@@ -37,6 +37,7 @@ class Batch:
         self._series = series
         self.id = f"{series}-{number}"
         self.key = [column["name"] for column in self._key]
+        self.is_at_least_once = declared["call"]["is_at_least_once"]
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
         return iter(self.rows)
@@ -55,6 +56,10 @@ class Batch:
     @cached_property
     def arrow(self) -> pa.Table:
         return pa.table(self._rows.columns, names=[column["name"] for column in self._columns])
+
+    @cached_property
+    def precisions(self) -> dict[str, int]:
+        return {column["name"]: column["precision"] for column in self._columns if column["precision"] is not None}
 
     @cached_property
     def row_ids(self) -> list[str]:
