@@ -65,7 +65,11 @@ fn a_second_writer_is_refused_until_its_target_is_shared() {
     fs::write(machine.path("other.sql"), &other).unwrap();
     let (code, _, said) = machine.run(&["submit", "other.sql"]);
     assert!(code == 2 && said.contains("'copy'") && said.contains("'sink.shared'"), "{said}");
-    machine.submit("other", &other.replace("'out/',", "'out/', 'sink.shared' = 'true',"), &["--wait", "--from-now"]);
+    machine.submit(
+        "other",
+        &other.replace("'out/',", "'out/', 'sink.shared' = 'true', 'sink.append' = 'true',"),
+        &["--wait", "--from-now"],
+    );
     machine.append_text("other.jsonl", "{\"n\":6}\n");
     machine.wait_for_copies(7);
 
@@ -101,7 +105,8 @@ fn a_version_stays_with_its_state_until_a_savepoint_moves_it() {
     machine.submit("copy", &format!("SET 'checkpoint_store' = './first/'; {COPY}"), &["--wait"]);
     goes_on_in("first", 9);
 
-    fs::write(machine.path("copy.sql"), format!("SET 'checkpoint_store' = 'second'; {COPY}")).unwrap();
+    let appending = COPY.replace("'out/',", "'out/', 'sink.append' = 'true',");
+    fs::write(machine.path("copy.sql"), format!("SET 'checkpoint_store' = 'second'; {appending}")).unwrap();
     let advice = machine.provoke("submit copy.sql");
     machine.follow(&advice.command("stop"));
     machine.follow(&format!("submit copy.sql --wait {}", advice.flag("--from-savepoint", 1)));

@@ -191,7 +191,8 @@ fn stores_and_logs_of_a_server_are_private_also_if_an_earlier_release_has_create
 
 #[test]
 fn a_run_closes_its_store_but_no_folder_of_the_user() {
-    let bounded = format!("SET 'pipeline.name' = 'shop'; {}", COPY.replace("'true'", "'false'"));
+    let bounded = COPY.replace("'true'", "'false'").replace("'out/',", "'out/', 'sink.append' = 'true',");
+    let bounded = format!("SET 'pipeline.name' = 'shop'; {bounded}");
     let machine =
         Machine::unstarted(folder_with(&[("p.sql", &bounded), ("mixed/shop/readme", ""), ("usual/readme", "")]), None);
     machine.append(0..3);

@@ -231,7 +231,7 @@ fn a_server_does_not_start_unprotected_or_with_files_that_cannot_work() {
 #[test]
 fn a_context_takes_no_credential_that_it_would_not_use() {
     let machine = Machine::unstarted(folder_with(&[("file", "")]), None);
-    let set = |url, flag| machine.run(&["server", "context", "set", "test", url, flag, "file"]);
+    let set = |url: &str, flag: &str| machine.run(&["server", "context", "set", "test", url, flag, "file"]);
     for (url, flag) in [("http://127.0.0.1:7420", "--ca"), ("http://a.example.com:7420", "--token-file")] {
         let (code, _, error) = set(url, flag);
         assert!(code == 2 && error.contains(&format!("{flag} has no effect")), "{error}");

@@ -75,15 +75,16 @@ impl Server {
             "the state of pipeline '{name}' is in '{}', and this version would leave it for '{}'",
             present.store, definition.store
         );
+        let mut help = format!(
+            "keep the setting 'checkpoint_store'; or, to move the state, stop the pipeline and copy {folder} into the new store"
+        );
         // `apply` takes no savepoint.
-        let way = if submission.owner.is_some() {
-            format!("stop the pipeline, and copy {folder} into the new store")
-        } else {
-            format!(
-                "run `highwater stop {name} --savepoint moved`, and submit with --from-savepoint {folder}/savepoints/moved"
-            )
-        };
-        Err(Error::invalid(message).help(format!("keep the setting 'checkpoint_store'; or, to move the state, {way}")))
+        if submission.owner.is_none() {
+            help += &format!(
+                "; or run `highwater stop {name} --savepoint moved`, and submit with --from-savepoint {folder}/savepoints/moved"
+            );
+        }
+        Err(Error::invalid(message).help(help))
     }
 
     /// True if the `present` version of pipeline `name` has a checkpoint. If its store does not answer, the cluster's log decides.
