@@ -26,6 +26,11 @@ pub fn two_inserts(options: &str) -> Run {
         (2, "order", None),
         (3, "visit", Some(8)),
     ];
+    two_inserts_of(options, &events)
+}
+
+/// The same for these `events`, each with its id, kind and number.
+fn two_inserts_of(options: &str, events: &[(i32, &str, Option<i32>)]) -> Run {
     let rows =
         events.iter().zip(1..).map(|((id, kind, n), seen)| json!({"id": id, "kind": kind, "n": n, "seen": seen}));
     Run::new(&format!(
@@ -59,14 +64,21 @@ impl crate::migrations::Database<'_> {
         two_inserts(&(create("merged_now", "") + ", 'delivery' = 'at-least-once'")).succeeds(&["--workers", "2"]);
         assert_eq!(self.profiles("merged_now"), MERGED);
 
+        // The order of 2 waits for the value that 1 gives up. Its visit is newer, and replaces only the column that both fill.
+        let options = create("waiting", "");
+        (self.query)("ALTER TABLE waiting ADD UNIQUE (orders)");
+        let events = [(2, "order", Some(0)), (2, "visit", Some(4)), (1, "visit", Some(5)), (1, "order", Some(6))];
+        two_inserts_of(&options, &events).succeeds(&["--workers", "1"]);
+        assert_eq!(self.profiles("waiting"), ["1|6|5|4|kept", "2|0|4|2|-"]);
+
         let options = create("counted", "NOT NULL DEFAULT 7");
         let folder = folder_with(&format!(
             "{CHECKPOINTS} SET 'pipeline.name' = 'counted'; SET 'checkpoint_interval' = '200 ms';
              CREATE TABLE i (id INT) WITH ('connector' = 'file', 'path' = 'in.csv', 'format' = 'csv', 'scan.follow' = 'true');
-             CREATE TABLE profile {PROFILE} WITH ({options}); INSERT INTO profile (id, orders) SELECT id, count(*) FROM i GROUP BY id"
+             CREATE TABLE counted {PROFILE} WITH ({options}); INSERT INTO counted (id, orders) SELECT id, count(*) FROM i GROUP BY id"
         ));
         std::fs::write(folder.path().join("in.csv"), "1\n1\n2\n").unwrap();
-        for flags in ["", "--refill profile"] {
+        for flags in ["", "--refill counted"] {
             let mut run = Program::run(folder.path(), flags, None);
             run.until(|_| self.profiles("counted") == ["1|2|0|0|kept", "2|1|7|-|-"]);
             run.stop();

@@ -78,7 +78,7 @@ impl Database<'_> {
 }
 
 /// A pipeline that applies Debezium's `events` to the table with these `options`, whose key has the `declared` type.
-pub fn changing(declared: &str, options: &str, events: &[Value]) -> Run {
+fn changing(declared: &str, options: &str, events: &[Value]) -> Run {
     Run::new(&format!(
         "{CHECKPOINTS} CREATE TABLE i (id {declared}, n INT, PRIMARY KEY (id) NOT ENFORCED) {};
          CREATE TABLE t (id {declared}, n INT, PRIMARY KEY (id) NOT ENFORCED) WITH ({options}); INSERT INTO t SELECT * FROM i",

@@ -1,8 +1,7 @@
 //! The keys and columns that a sink writes, and those that it must leave alone.
 
 use super::backfill::with_database;
-use crate::runs::writing;
-use crate::target_keys::changing;
+use crate::runs::{INPUT, Run, writing};
 use serde_json::json;
 
 #[test]
@@ -40,8 +39,11 @@ fn null_is_a_key_where_nulls_are_not_distinct() {
             writing("id STRING, n INT", &options, &[json!({"n": n}), json!({"id": "a", "n": 0})]).succeeds(&[]);
         }
         assert_eq!(database.lines("n", "t"), ["0", "2"]);
-        let row = json!({"id": null, "n": 2});
-        changing("STRING", &options, &[json!({"op": "d", "before": row})]).succeeds(&[]);
+        let deletion = Run::new(&format!(
+            "CREATE TABLE i (id STRING, n INT) {INPUT}; CREATE TABLE t (id STRING, n BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ({options});
+             SET 'tick' = '1 rows'; INSERT INTO t SELECT id, count(*) FROM i GROUP BY id HAVING count(*) < 2"
+        ));
+        deletion.with_input(&[json!({}), json!({})]).succeeds(&["--workers", "1"]);
         assert_eq!(database.lines("n", "t"), ["0"]);
     });
 }

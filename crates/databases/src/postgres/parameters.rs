@@ -3,12 +3,13 @@
 use super::target::quoted;
 use crate::database::convert::{for_writing, json_texts};
 use crate::database::mapping::{Mapping, Storage};
-use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::{
     DataType, Date32Type, Field, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
     Time64MicrosecondType, TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type,
 };
 use bytes::{BufMut, BytesMut};
+use highwater_core::batch::from_arrow;
 use highwater_core::batch::variant::is_variant;
 use highwater_core::error::Result;
 use std::sync::Arc;
@@ -90,7 +91,7 @@ impl Values {
     /// still finds the rows that earlier releases wrote.
     pub(super) fn as_declared(column: &ArrayRef, mapping: &Mapping, index: usize) -> Result<Self> {
         if column.data_type().is_nested() && !mapping.key.contains(&index) {
-            return Ok(Values(Arc::new(json_texts(column, mapping.schema.field(index))?)));
+            return Ok(Values(as_json(column, mapping.schema.field(index))?));
         }
         Values::new(column)
     }
@@ -99,10 +100,15 @@ impl Values {
     pub(super) fn new(column: &ArrayRef) -> Result<Self> {
         Ok(Values(match column.data_type() {
             DataType::Decimal128(..) | DataType::UInt64 => for_writing(column, &DataType::Utf8, None)?,
-            nested if nested.is_nested() => Arc::new(json_texts(column, &Field::new("v", nested.clone(), true))?),
+            nested if nested.is_nested() => as_json(column, &Field::new("v", nested.clone(), true))?,
             _ => Arc::clone(column),
         }))
     }
+}
+
+/// The JSON of the values of `field` as texts, because bytes would be sent as `bytea`.
+fn as_json(column: &ArrayRef, field: &Field) -> Result<ArrayRef> {
+    Ok(Arc::new(StringArray::try_from_binary(json_texts(column, field)?).map_err(from_arrow)?))
 }
 
 impl ToSql for Values {
