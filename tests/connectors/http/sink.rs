@@ -273,6 +273,33 @@ fn only_success_acknowledges_a_row() {
 }
 
 #[test]
+fn the_whole_url_may_be_a_reference() {
+    let service = Service::start(|_, _| 200);
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    let write = |url: &str, rest: &str| {
+        std::fs::write(&secret, url).unwrap();
+        let url = format!("${{file:{}}}{rest}", secret.path().display());
+        write_now(
+            &format!("'connector' = 'http', 'url' = '{url}', 'format' = 'json'"),
+            &[(7, "a".into(), 1)],
+            &context(),
+        )
+    };
+    write(&format!("{}/hooks/made-up", service.url), "").unwrap();
+    write(&service.url, "/rows/{id}").unwrap();
+    let lines = Vec::from_iter(service.accepted().into_iter().map(|request| request.line));
+    assert_eq!(lines, ["POST /hooks/made-up", "POST /rows/7"]);
+    let error = write("made-up", "").unwrap_err().to_string();
+    assert!(error.contains("does not begin with http://") && !error.contains("made-up"), "{error}");
+}
+
+#[test]
+fn an_authority_for_a_url_without_tls_is_refused() {
+    let options = Service::start(|_, _| 200).options("/", ", 'http.ca-certificate' = 'made-up'");
+    assert_says(&mistake(&options), &["'http.ca-certificate' has no effect"]);
+}
+
+#[test]
 fn rows_are_batched_and_changes_are_sent_in_debeziums_format() {
     let rows = ["a", "a", "b", "a", "b"].map(|word| json!({"word": word}));
     let send = |columns: &str, query: &str, format: &str| {

@@ -128,6 +128,7 @@ fn suite(bootstrap: &str) {
             ("pattern", topics::a_pattern_fits_topics_and_new_ones_are_found),
             ("new partitions", topics::new_partitions_are_found),
             ("on request", topics::a_topic_is_created_on_request),
+            ("compacted", topics::the_topic_of_a_keyed_table_is_created_compacted),
             ("created by a reader", topics::a_topic_is_created_by_who_reads_it),
             ("behind", topics::a_broker_that_is_behind_is_waited_for),
             ("later topics", topics::a_pipeline_reads_topics_that_come_later),

@@ -77,7 +77,31 @@ fn a_pattern_skips_only_the_topics_that_would_close_a_loop() {
     check("'a.*'", &format!("{middle} {} {drain} INSERT INTO o SELECT line FROM b;", sink(out)), all, None);
     check("'a.*'", &route("b.*"), all, None);
     for permission in [".*", "a.*", ".*n"] {
-        check("'a.*'", &route(permission), all, Some("may match topics"));
+        check("'a.*'", &route(permission), all, None);
+    }
+}
+
+#[test]
+fn a_row_is_not_routed_to_a_topic_that_its_source_would_read() {
+    let broker = development_broker();
+    let address = broker.address();
+    create_topic_named(&address, "a.in", 1);
+    produce_texts(&address, "a.in", 0, &["new"]);
+    let route = |pattern: &str, topic: &str| {
+        let source = declare("s", &address, &format!("'topic-pattern' = '{pattern}'"));
+        let sink = declare("o", &address, "'topic-pattern' = '.*'");
+        let text = format!("{source} {sink} INSERT INTO o SELECT 'routed', '{topic}' FROM s WHERE line = 'new';");
+        Run::start(&text, 1, None)
+    };
+    let message = said(&route("a.*", "a.again").error());
+    assert!(message.contains("table \"s\" would read it again") && message.contains("'a.*|a.again'"), "{message}");
+
+    for (pattern, topic) in [("a.*", "b"), ("a.*|a.again", "a.again")] {
+        create_topic_named(&address, topic, 1);
+        let run = route(pattern, topic);
+        let written = source(&address, topic, &[TO_THE_END]);
+        run.wait_until("the routed row", || read_all(&written) == [["routed"]]);
+        run.stop();
     }
 }
 

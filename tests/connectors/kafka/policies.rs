@@ -98,3 +98,31 @@ fn a_refused_topic_shows_the_reason_of_the_broker() {
     std::fs::write(&secret, "compact").unwrap();
     assert!(refuse(&format!("${{file:{}}}", secret.path().display())).contains("*** is not allowed here"));
 }
+
+#[test]
+fn a_compacted_topic_keeps_its_tombstones_for_a_week_unless_a_policy_refuses_that() {
+    let broker = development_broker();
+    for (topic, forbidden, is_kept) in [("kept", "no such setting", true), ("usual", "delete.retention.ms", false)] {
+        let (proxy, accepted) = with_policy(&broker.address(), forbidden);
+        let table = keyed_lines(&proxy, topic, &[0], &[("topic.create", "true")]);
+        KafkaSink::new(&table).unwrap().open(0, 1, &context()).unwrap();
+        let request = accepted.lock().unwrap().concat();
+        assert!(request.contains("compact") && request.contains("604800000") == is_kept, "{request:?}");
+    }
+}
+
+#[test]
+fn the_progress_topic_is_replicated_like_the_topics_of_its_sink() {
+    let broker = development_broker();
+    let (proxy, accepted) = with_policy(&broker.address(), "no such setting");
+    let text = format!(
+        "SET 'checkpoint_store' = 'store';
+         CREATE TABLE t (line STRING) WITH ('connector' = 'kafka', 'topic' = 'out', '{BOOTSTRAP}' = '{proxy}', 'format' = 'raw',
+           'topic.create' = 'true', 'topic.replication-factor' = '3');
+         INSERT INTO t VALUES ('a');"
+    );
+    Run::start(&text, 1, Some(&Store::in_memory("pipeline"))).finish();
+    // A topic's name is followed by the number of its partitions and its replication factor.
+    let accepted = accepted.lock().unwrap();
+    assert!(accepted.iter().any(|request| request.contains(".progress\0\0\0\x08\0\x03")), "{accepted:?}");
+}

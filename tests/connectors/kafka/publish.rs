@@ -478,6 +478,32 @@ pub fn a_topics_own_limit_is_kept(bootstrap: &str) {
     assert_eq!(committed(bootstrap, &topic, 0).len(), 1502);
 }
 
+#[test]
+fn a_record_is_staged_if_it_fits_after_compression() {
+    let config = Config { listen: "127.0.0.1:0".into(), request_bytes_max: 1 << 20, ..Config::default() };
+    let broker = Broker::start(config).unwrap();
+    let address = broker.address();
+    let text = "some text ".repeat(170_000);
+    let mut random = StdRng::seed_from_u64(1);
+    let noise: String = (0..1_700_000).map(|_| random.random_range('!'..='~')).collect();
+    for compression in ["none", "gzip", "snappy", "lz4", "zstd"] {
+        let topic = create_topic(&address, compression, 1);
+        let sink = KafkaSink::new(&lines(&address, &topic, &[("sink.compression", compression)])).unwrap();
+        let staging = sink.staging().unwrap();
+        let mut stager = staging.stager(0, 1, &context()).unwrap();
+        let mut stage =
+            |line: &str| stager.stage(batch(vec![("line", strings([line.to_owned(), "short".to_owned()]))]));
+        // The row is refused before a checkpoint has it, so that `on_error` applies.
+        let error = stage(if compression == "none" { &text } else { &noise }).unwrap_err();
+        assert!(error.kind() == ErrorKind::Data && said(&error).contains("is too large"), "{compression}: {error}");
+        if compression != "none" {
+            let mut publisher = staging.publisher(&job_name(&topic), &context()).unwrap();
+            publisher.publish(1, &mut std::iter::once(stage(&text))).unwrap();
+            assert!(committed(&address, &topic, 0) == [text.as_str(), "short"], "{compression}");
+        }
+    }
+}
+
 /// After a change of 'topic' the progress marker has the old topic's id. The new topic must not count as deleted and recreated.
 pub fn a_table_goes_on_in_another_topic(bootstrap: &str) {
     let topics = ["former", "present"].map(|name| create_topic(bootstrap, name, 1));

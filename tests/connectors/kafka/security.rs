@@ -200,3 +200,45 @@ fn a_killed_test_run_leaves_no_broker() {
         eventually("its files are gone", || !directory.path().join("kafka").exists());
     });
 }
+
+#[test]
+fn an_option_for_tls_or_a_login_is_refused_if_it_would_have_no_effect() {
+    let broker = development_broker();
+    let address = broker.address();
+    let topic = create_topic(&address, "plain", 1);
+    let refusal = |properties: &[(&str, &str)]| {
+        let named = Vec::from_iter(properties.iter().map(|(name, _)| format!("properties.{name}")));
+        let options = Vec::from_iter(named.iter().zip(properties).map(|(name, (_, value))| (name.as_str(), *value)));
+        let opened = KafkaSink::new(&lines(&address, &topic, &options)).and_then(|sink| sink.open(0, 1, &context()));
+        opened.err().map(|error| said(&error)).unwrap_or_default()
+    };
+    let protocol = |name| ("security.protocol", name);
+    let [user, bearer] = [("sasl.username", "shop"), ("sasl.mechanism", "OAUTHBEARER")];
+    let [token, authority] = [("sasl.oauthbearer.token", "made-up"), ("ssl.ca.pem", "made-up")];
+    let folder = tempfile::tempdir().unwrap();
+    let [plain, nothing] = [("protocol", "PLAINTEXT"), ("user", "")].map(|(name, text)| {
+        std::fs::write(folder.path().join(name), text).unwrap();
+        format!("${{file:{}}}", folder.path().join(name).display())
+    });
+    for (properties, option, advice) in [
+        (&[authority][..], "ssl.ca.pem", "'properties.security.protocol' = 'SSL'"),
+        (&[protocol("SASL_PLAINTEXT"), user, authority], "ssl.ca.pem", "= 'SASL_SSL'"),
+        (&[protocol("SSL"), user], "sasl.username", "= 'SASL_SSL'"),
+        (&[("sasl.mechanism", "PLAIN")], "sasl.mechanism", "= 'SASL_SSL'"),
+        (
+            &[("sasl.jaas.config", "PlainLoginModule required username=a password=b;")],
+            "sasl.jaas.config",
+            "= 'SASL_SSL'",
+        ),
+        (&[protocol(&plain), user], "sasl.username", "= 'SASL_SSL'"),
+        (&[protocol("ssl"), ("ssl.certificate.pem", "made-up")], "ssl.certificate.pem", "'properties.ssl.key.pem'"),
+        (&[protocol("SASL_SSL"), bearer, token, user], "sasl.username", "PLAIN or one of SCRAM"),
+        (&[protocol("SASL_SSL"), ("sasl.mechanism", "PLAIN"), token], "sasl.oauthbearer.token", "'OAUTHBEARER'"),
+    ] {
+        let message = refusal(properties);
+        assert!(message.contains(&format!("option 'properties.{option}' has no effect")), "{message}");
+        assert!(message.contains(advice) && !message.contains("made-up"), "{message}");
+    }
+    // One definition may serve a cluster with a login, and one without.
+    assert_eq!(refusal(&[protocol(&plain), ("sasl.username", &nothing)]), "");
+}

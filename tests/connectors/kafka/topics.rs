@@ -1,7 +1,8 @@
 //! Patterns, new partitions and topics, topics that are created.
 
 use super::*;
-use crate::support::kafka::frame;
+use crate::support::kafka::{create_topic_named, frame};
+use crate::support::landing::Run;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::runtime::{self, Workers};
@@ -71,6 +72,49 @@ pub fn a_topic_is_created_on_request(bootstrap: &str) {
     }
     let rows = read_all(&source(bootstrap, &topic, &[TO_THE_END]));
     assert_eq!((rows.len(), rows.concat()), (3, vec!["a".to_owned(); 2]));
+}
+
+pub fn the_topic_of_a_keyed_table_is_created_compacted(bootstrap: &str) {
+    let policy = |columns: &str, options: &str, statement: &str| {
+        let topic = unique("policy");
+        let text = format!(
+            "CREATE TABLE t (id INT, {columns}) WITH ('connector' = 'kafka', '{BOOTSTRAP}' = '{bootstrap}', {options}); {statement}"
+        );
+        Run::start(&text.replace("TOPIC", &topic), 1, None).finish();
+        kafka::topic_setting(bootstrap, &topic, "cleanup.policy")
+    };
+    let (keyed, insert) = ("n INT, PRIMARY KEY (id) NOT ENFORCED", "INSERT INTO t VALUES (1, 2)");
+    let created = "'topic' = 'TOPIC', 'topic.create' = 'true', 'format' = 'json'";
+    assert_eq!(policy(keyed, created, insert), "compact");
+    assert_eq!(policy(keyed, &created.replace("json", "debezium-json"), insert), "compact");
+    let routed = "topic STRING METADATA, PRIMARY KEY (id) NOT ENFORCED";
+    let pattern = created.replace("'topic' = 'TOPIC'", "'topic-pattern' = 'policy.*'");
+    assert_eq!(policy(routed, &pattern, "INSERT INTO t VALUES (1, 'TOPIC')"), "compact");
+    let upserts = format!("{created}, 'scan.changelog' = 'upsert', 'scan.bounded.mode' = 'latest-offset'");
+    assert_eq!(
+        policy(keyed, &upserts, "CREATE TABLE x WITH ('connector' = 'blackhole') AS SELECT * FROM t"),
+        "compact"
+    );
+
+    // The table says itself what its topic keeps, or its records do not replace each other.
+    for setting in ["'topic.config.cleanup.policy' = 'delete'", "'topic.config.retention.ms' = '3600000'"] {
+        assert_eq!(policy(keyed, &format!("{created}, {setting}"), insert), "delete");
+    }
+    assert_eq!(policy("n INT", &format!("{created}, 'key.fields' = 'id'"), insert), "delete");
+    let by_time = "at TIMESTAMP_LTZ(3) METADATA FROM 'timestamp', PRIMARY KEY (id, at) NOT ENFORCED";
+    assert_eq!(policy(by_time, created, "INSERT INTO t VALUES (1, TIMESTAMP '2026-01-01 00:00:00')"), "delete");
+}
+
+#[test]
+fn a_topic_that_the_broker_would_create_for_a_keyed_sink_is_compacted() {
+    let broker = development_broker();
+    let address = broker.address();
+    create_topic_named(&address, "existing", 1);
+    for (topic, key, policy) in [("keyed", &[0][..], "compact"), ("plain", &[], "delete"), ("existing", &[0], "delete")]
+    {
+        KafkaSink::new(&keyed_lines(&address, topic, key, &[])).unwrap().open(0, 1, &context()).unwrap();
+        assert_eq!(kafka::topic_setting(&address, topic, "cleanup.policy"), policy, "{topic}");
+    }
 }
 
 /// Only a real broker has settings of topics, and refuses some.
