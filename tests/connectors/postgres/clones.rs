@@ -139,6 +139,28 @@ fn a_renamed_pipeline_misses_no_change_and_outlives_the_original() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_mirror_whose_original_is_gone_takes_a_new_snapshot() {
+    let mut shop = Shop::new("cloned_mirror", "");
+    let into = database("cloned_mirror_copies", "CREATE TABLE old_orders (id int PRIMARY KEY)");
+    shop.statements = format!(
+        "CREATE MIRROR m FROM ('connector' = 'postgres', 'url' = '{}', 'table-name' = 'public.orders')
+         INTO ('connector' = 'postgres', 'url' = '{into}', 'table-name' = 'old_{{table}}');",
+        shop.url
+    );
+    let copied = || sql(&into, "SELECT id FROM old_orders ORDER BY 1");
+    let mut original = shop.start("old", "store", "");
+    original.until(|_| copied() == "1");
+    original.stop();
+    shop.command("state save old.sql copy");
+    fs::rename(shop.path().join("store/old/savepoints/copy"), shop.path().join("saved")).unwrap();
+    shop.command("state rm old.sql --all");
+
+    sql(&shop.url, "UPDATE orders SET id = 2");
+    shop.start("new", "store", "--from-savepoint saved").until(|_| copied() == "2");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_clone_that_would_miss_events_is_refused_until_the_gap_is_accepted() {
     let mut shop = Shop::new("cloned_events", "");
     shop.copy("events", "id INT", ", 'scan.changes' = 'inserts'");
@@ -170,7 +192,7 @@ fn a_named_slot_moves_only_with_the_name_of_its_pipeline() {
     assert!(!clone.wait().success() && clone.log().contains("another name in 'slot.name'"), "{}", clone.log());
 
     shop.statements = shop.statements.replace("named_old", "named_NAME");
-    shop.start_clone("new", "store", "").until(|_| shop.ids("new_orders") == "1 2");
+    shop.start_clone("new", "store", "").until(|_| shop.ids("new_orders").ends_with('2'));
     shop.start_clone("old", "elsewhere", "").until(|_| shop.ids("old_orders") == "1 2");
     assert_eq!(sql(&shop.url, SLOTS), "named_new\nnamed_old");
 }

@@ -157,6 +157,8 @@ impl PostgresSource {
             if !own.is_named() {
                 copy.await_free(Some(own.application()), context.clock.as_ref())?;
                 copy.remove()?;
+            } else if copy.exists()? {
+                return copy.check(offset);
             }
             copy.copy_from(&original)?;
         }
