@@ -195,7 +195,9 @@ impl Definition {
         mapping.check(rows, advise)?;
         let creation = self.creation().filter(|_| !self.is_copy());
         creation.map_or(Ok(()), |creation| refuse_texts_as_numbers(&target.name, mapping, creation, rows))?;
-        refuse_null_keys(target, rows)?;
+        if !target.takes_null_keys {
+            refuse_null_keys(mapping, rows)?;
+        }
         self.check_keys(target, rows)?;
 
         for (index, column) in mapping.columns.iter().enumerate() {
@@ -215,7 +217,7 @@ impl Definition {
 
     /// Refuses `rows` whose keys `target` would change. Of a deletion nothing else counts.
     pub fn check_keys(&self, target: &Target, rows: &Batch) -> Result<()> {
-        self.key_check.refuse_altered(target, rows)
+        self.key_check.refuse_altered(&target.name, &target.mapping, rows)
     }
 
     /// See [`Target::writes_all_columns`]. The table has the `known` columns.

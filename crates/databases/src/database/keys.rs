@@ -9,7 +9,6 @@
 //! In the last case an upsert fails, and a deletion leaves the row of the other key. The upsert is [blocked](super::write) for a while,
 //! because the other key may have been renamed to it.
 
-use super::connection::Target;
 use super::convert::misfit;
 use super::mapping::{Column, Mapping, Storage, too_many_digits};
 use super::narrow::{advise_widening, is_number};
@@ -33,9 +32,8 @@ impl KeyCheck {
         KeyCheck { are_padded: key.iter().map(|_| OnceLock::new()).collect() }
     }
 
-    /// Fails if `target` would take a key of `rows` for another one. That goes for deletions, too.
-    pub fn refuse_altered(&self, target: &Target, rows: &Batch) -> Result<()> {
-        let mapping = &target.mapping;
+    /// Fails if `table` would take a key of `rows` for another one. That goes for deletions, too.
+    pub fn refuse_altered(&self, table: &str, mapping: &Mapping, rows: &Batch) -> Result<()> {
         for (index, is_padded) in mapping.key.iter().zip(&self.are_padded) {
             let column = &mapping.columns[*index];
             let values = rows.column(*index);
@@ -50,7 +48,7 @@ impl KeyCheck {
             let altered = first_altered(values, &column.storage, digits).or_else(|| first_beyond_scale(values, column));
             if let Some(row) = altered {
                 let error = locate(altered_key(values, row, &column.type_name), row).help(ROUNDING_ADVICE);
-                return Err(advise_widening(error, &target.name, mapping, *index));
+                return Err(advise_widening(error, table, mapping, *index));
             }
         }
         Ok(())
@@ -58,9 +56,8 @@ impl KeyCheck {
 }
 
 /// Fails if one of the upserted `rows` has NULL in its key. A unique index takes any number of such rows, and none of them is replaced.
-pub fn refuse_null_keys(target: &Target, rows: &Batch) -> Result<()> {
-    let mapping = &target.mapping;
-    for index in mapping.key.iter().filter(|_| !target.takes_null_keys) {
+pub fn refuse_null_keys(mapping: &Mapping, rows: &Batch) -> Result<()> {
+    for index in &mapping.key {
         let nulls = rows.column(*index).nulls().filter(|nulls| nulls.null_count() > 0);
         if let Some(row) = nulls.and_then(|nulls| nulls.iter().position(|is_valid| !is_valid)) {
             let error = Error::data("it is NULL, and the table would keep every version of a row with such a key");
