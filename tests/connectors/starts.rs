@@ -5,6 +5,7 @@ use highwater::broker::{Broker, Config};
 use highwater::checkpoint::log::Log;
 use highwater::checkpoint::store::Store;
 use nix::sys::signal::Signal;
+use serde_json::Value;
 use std::fs::{self, File};
 use std::io::Write;
 use std::ops::Range;
@@ -99,8 +100,9 @@ impl Shop {
     fn copies(&self) -> Vec<u64> {
         fs::write(self.path("read.sql"), format!("CREATE TABLE t (n BIGINT) WITH ({}); SELECT n FROM t", self.reading))
             .unwrap();
-        let printed = String::from_utf8(self.command("run read.sql --format csv").output().unwrap().stdout).unwrap();
-        let mut copies = Vec::from_iter(printed.lines().filter_map(|line| line.parse().ok()));
+        let printed = String::from_utf8(self.command("run read.sql --format json").output().unwrap().stdout).unwrap();
+        let mut copies =
+            Vec::from_iter(printed.lines().map(|line| line.parse::<Value>().unwrap()["n"].as_u64().unwrap()));
         copies.sort_unstable();
         copies
     }
@@ -314,6 +316,24 @@ mod postgres {
         check_second_store(&shop, true);
         sql(&url, "TRUNCATE copies");
         shop.expect_copies(shop.start("--set checkpoint_store=third"), &[0, 1, 2]);
+    }
+
+    #[test]
+    #[ignore = "needs PostgreSQL"]
+    fn a_namesake_that_writes_another_table_is_no_second_store() {
+        let (first, url) = with_table();
+        sql(&url, "CREATE TABLE others (n bigint); INSERT INTO others VALUES (7)");
+        let options = format!("'connector' = 'postgres', 'url' = '{url}', 'table-name' = 'others'");
+        let second = Shop::new(&options, "", ", 'scan.startup.mode' = 'snapshot'");
+        let running = first.start("");
+        eventually("the first one writes", || first.copies().len() == 2);
+        second.expect_copies(second.start(""), &[0, 1, 7]);
+        first.expect_copies(running, &[0, 1]);
+
+        // The table counts, and not the name of its sink.
+        first.edit("TABLE copies", "TABLE renamed");
+        first.edit("INTO copies", "INTO renamed");
+        first.expect_refusal(first.start("--set checkpoint_store=other"), &["table \"renamed\"", "--write-again"]);
     }
 
     #[test]

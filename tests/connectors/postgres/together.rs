@@ -228,14 +228,18 @@ fn tables_join_and_leave_a_slot_that_has_a_backlog() {
 #[ignore = "needs PostgreSQL"]
 fn a_run_without_checkpoints_has_one_slot_and_leaves_nothing() {
     let url = accounts("passing_together");
-    let folder = folder_with(&["a", "b", "c"].map(|name| copy(&url, name, "")).concat());
+    let tables = ["a", "b", "c"].map(|name| table(&url, name, "")).concat();
+    let folder = folder_with(&format!(
+        "{tables} CREATE TABLE shown WITH ('connector' = 'print', 'print.format' = 'json') AS
+         SELECT sum(x) AS sum FROM (SELECT x FROM a UNION ALL SELECT x FROM b UNION ALL SELECT x FROM c);"
+    ));
     let mut run = Program::run(folder.path(), "", None);
-    run.until(|_| are_copied(&url, &["a", "b", "c"]));
+    run.until(|run| run.log().contains("\"sum\":3000,"));
     sql(
         &url,
         "UPDATE a SET x = 1; DELETE FROM b WHERE id > 5; INSERT INTO c VALUES (0, 0); TRUNCATE c; INSERT INTO c VALUES (7, 7)",
     );
-    run.until(|_| are_copied(&url, &["a", "b", "c"]));
+    run.until(|run| run.log().contains("\"sum\":157,"));
     assert_eq!(sql(&url, "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"), "1");
     run.stop();
     assert_eq!(sql(&url, "SELECT count(*) FROM pg_publication"), "0");

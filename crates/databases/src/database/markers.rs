@@ -10,10 +10,11 @@
 
 use super::connection::{Connection, MarkerRow};
 use highwater_connector::ShardName;
-use highwater_connector::markers::{FoundMarker, MarkerSearch};
+use highwater_connector::markers::FoundMarker;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Epoch};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -27,6 +28,10 @@ pub(super) const PARTIAL: u64 = 1 << 62;
 /// The shard of a row that is no marker, and whose column `sink` has the location of the pipeline's store. Users may have created the
 /// progress table themselves, so it cannot get a column for that.
 const STORE_SHARD: i32 = i32::MIN;
+
+/// Likewise for the rows that have the [labels](label_of) of the pipeline's tables. Unrelated pipelines often have the same name, and
+/// the same names for their sinks.
+const TARGET_SHARD: i32 = i32::MIN + 1;
 
 /// The length of that column in MySQL.
 const SINK_CHARACTERS_MAX: usize = 255;
@@ -49,11 +54,14 @@ pub(super) struct Markers {
     /// The checkpoints in the pipeline's other markers, as of the last check.
     pub of_others: Vec<Epoch>,
     name: String,
+    own_incarnation: String,
     /// The pipeline's name and incarnation as literals.
     pipeline: String,
     incarnation: String,
     /// The key of the row that names the store.
     store_key: Option<(String, i32)>,
+    /// The label of each sink's table.
+    pub targets: HashMap<String, String>,
 }
 
 impl Markers {
@@ -63,9 +71,11 @@ impl Markers {
             rows: Vec::new(),
             of_others: Vec::new(),
             name: shard.pipeline.clone(),
+            own_incarnation: shard.incarnation.clone(),
             pipeline: connection.literal(&shard.pipeline),
             incarnation: connection.literal(&shard.incarnation),
             store_key: store.map(|location| (location.chars().take(SINK_CHARACTERS_MAX).collect(), STORE_SHARD)),
+            targets: HashMap::new(),
         }
     }
 
@@ -94,8 +104,11 @@ impl Markers {
         clock: &dyn Clock,
     ) -> Result<Vec<MarkerRow>> {
         let backend = connection.backend()?;
-        let keys = markers.iter().map(|index| &self.rows[*index].key).chain(&self.store_key);
-        let values = Vec::from_iter(keys.map(|(sink, shard)| {
+        let keys = markers.iter().map(|index| &self.rows[*index].key);
+        // Other publishers of the pipeline write these rows, too, so all lock them in one order.
+        let targets = keys.clone().filter_map(|(sink, _)| Some((self.targets.get(sink)?.clone(), TARGET_SHARD)));
+        let labels = BTreeSet::from_iter(self.store_key.iter().cloned().chain(targets));
+        let values = Vec::from_iter(keys.chain(&labels).map(|(sink, shard)| {
             format!("({}, {}, {}, {shard}, 1, {backend})", self.pipeline, self.incarnation, connection.literal(sink))
         }));
         let rows = format!("(pipeline, incarnation, sink, shard, owner, backend) VALUES {}", values.join(", "));
@@ -148,11 +161,13 @@ impl Markers {
         let mut others = Vec::new();
         for (progress, markers) in self.by_table(&self.all()) {
             let sinks = HashSet::<&String>::from_iter(markers.iter().map(|marker| &self.rows[*marker].key.0));
-            let condition = format!("pipeline = {} AND incarnation <> {}", self.pipeline, self.incarnation);
-            for (incarnation, table, checkpoint) in read_newest(connection, &progress, &condition)? {
-                if sinks.contains(&table) {
-                    others.push((ShardName { pipeline: self.name.clone(), incarnation, table, shard: 0 }, checkpoint));
-                }
+            let found = read_of_pipeline(connection, &progress, &self.name)?;
+            let found = found.iter().filter(|marker| marker.shard.incarnation != self.own_incarnation);
+            for marker in found {
+                let own = sinks.iter().filter(|sink| is_about(marker, sink, self.targets.get(**sink)));
+                others.extend(
+                    own.map(|sink| (ShardName { table: (*sink).clone(), ..marker.shard.clone() }, marker.epoch)),
+                );
             }
         }
         Ok(others)
@@ -205,28 +220,44 @@ impl Markers {
     }
 }
 
-/// The markers in table `progress` of the pipelines that `search` wants, each as that of its sink's shard 0.
-pub(super) fn find_markers(
+/// The name of a table without its schema and quotes. The tables that share a progress table are usually in one schema.
+pub(super) fn label_of(table: &str) -> String {
+    let name = table.rsplit('.').next().unwrap_or(table).trim_matches(['"', '`']);
+    name.to_lowercase().chars().take(SINK_CHARACTERS_MAX).collect()
+}
+
+/// True if `marker` says that the table with this `label` was written. Before 0.6.0 there were no labels, only the name of the `sink`.
+pub(super) fn is_about(marker: &FoundMarker, sink: &str, label: Option<&String>) -> bool {
+    marker.target.as_ref().zip(label).map_or(marker.shard.table == sink, |(written, label)| written == label)
+}
+
+/// The newest markers that the incarnations of `pipeline` have in table `progress`: one for each of their tables, or else of their sinks.
+pub(super) fn read_of_pipeline(
     connection: &mut dyn Connection,
     progress: &str,
-    search: &MarkerSearch,
+    pipeline: &str,
 ) -> Result<Vec<FoundMarker>> {
+    let condition = format!("pipeline = {}", connection.literal(pipeline));
+    let mut newest = read_newest(connection, progress, &condition)?;
+    newest.sort_by_key(|(.., epoch)| Reverse(*epoch));
+    let mut read_labels = |shard: i32| {
+        let query = format!("SELECT incarnation, sink, owner FROM {progress} WHERE {condition} AND shard = {shard}");
+        let mut labels = HashMap::<String, Vec<String>>::new();
+        for (incarnation, label, _) in connection.read_incarnations(&query)? {
+            labels.entry(incarnation).or_default().push(label);
+        }
+        Ok::<_, Error>(labels)
+    };
+    let (stores, mut targets) = (read_labels(STORE_SHARD)?, read_labels(TARGET_SHARD)?);
+
     let mut found = Vec::new();
-    for pipeline in &search.pipelines {
-        let condition = format!("pipeline = {}", connection.literal(pipeline));
-        let mut newest = read_newest(connection, progress, &condition)?;
-        newest.retain(|(incarnation, ..)| search.wants_incarnation(incarnation));
-        let mut stores = Vec::new();
-        if search.wants_others && !newest.is_empty() {
-            let query =
-                format!("SELECT incarnation, sink, owner FROM {progress} WHERE {condition} AND shard = {STORE_SHARD}");
-            stores = connection.read_incarnations(&query)?;
-        }
-        for (incarnation, table, epoch) in newest {
-            let store = stores.iter().find(|(of, ..)| *of == incarnation).map(|(_, location, _)| location.clone());
-            let shard = ShardName { pipeline: pipeline.clone(), incarnation, table, shard: 0 };
-            found.push(FoundMarker { shard, epoch, store, target: None });
-        }
+    for (incarnation, table, epoch) in newest {
+        let store = stores.get(&incarnation).and_then(|locations| locations.first());
+        // The labels go to the first marker of their incarnation, which is its newest.
+        let labels = targets.get_mut(&incarnation).map_or(vec![None], |all| all.drain(..).map(Some).collect());
+        let shard = ShardName { pipeline: pipeline.to_owned(), incarnation, table, shard: 0 };
+        let marker = |target| FoundMarker { shard: shard.clone(), epoch, store: store.cloned(), target };
+        found.extend(labels.into_iter().map(marker));
     }
     Ok(found)
 }

@@ -10,7 +10,7 @@
 
 use super::connection::watch::Watch;
 use super::connection::{Connect, Target};
-use super::markers::{Marker, Markers, PARTIAL};
+use super::markers::{Marker, Markers, PARTIAL, label_of};
 use super::records::{Origin, Records, conform};
 use super::replacement::delete_old_rows;
 use super::write::TableWriter;
@@ -104,6 +104,9 @@ impl DatabasePublisher {
             };
             for shard in shards {
                 let key = (shard.name.table.clone(), shard.name.shard as i32);
+                if store.is_some() {
+                    markers.targets.insert(key.0.clone(), label_of(&writer.definition.name));
+                }
                 markers.rows.push(Marker { progress: progress_table.clone(), key, owner: 0, checkpoint: None });
                 progress.push(ShardProgress { table: writers.len(), ..ShardProgress::default() });
             }

@@ -195,14 +195,21 @@ impl Staging for TableSink {
         let read = |search: &MarkerSearch| {
             let mut connection = at_start(search.context.clock.as_ref(), || (self.connect)())?;
             let progress = connection.presumed_progress_table(&self.definition)?;
-            match markers::find_markers(connection.as_mut(), &progress, search) {
-                // The table does not exist yet, or the publisher reports the right that is missing.
-                Err(error) if error.kind() == ErrorKind::Invalid => Ok(Vec::new()),
-                found => found,
+            let mut found = Vec::new();
+            for pipeline in &search.pipelines {
+                match markers::read_of_pipeline(connection.as_mut(), &progress, pipeline) {
+                    // The table does not exist yet, or the publisher reports the right that is missing.
+                    Err(error) if error.kind() == ErrorKind::Invalid => break,
+                    markers => found.extend(markers?),
+                }
             }
+            Ok(found)
         };
-        let table = search.own.table.clone();
-        Ok(search.read_once(place, read)?.iter().filter(|marker| marker.shard.table == table).cloned().collect())
+        let (sink, label) = (search.own.table.clone(), markers::label_of(&self.definition.name));
+        // Any marker of the pipeline's own incarnation can show that its store is behind.
+        let wants_all = !search.wants_others;
+        let is_wanted = |marker: &&FoundMarker| wants_all || markers::is_about(marker, &sink, Some(&label));
+        Ok(search.read_once(place, read)?.iter().filter(is_wanted).cloned().collect())
     }
 
     fn watches_marker(&self) -> bool {
