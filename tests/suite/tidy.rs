@@ -84,6 +84,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "builtin/http",
             "checkpoint/store",
             "connector/cloud/buckets.rs",
+            "core/loopback.rs",
             "core/tasks.rs",
             "core/tls.rs",
             "databases/cassandra/client.rs",

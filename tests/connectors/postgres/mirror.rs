@@ -160,7 +160,7 @@ fn a_mirror_that_cannot_work_is_refused_and_a_table_has_the_columns_of_the_catal
         side("b")
     ));
     sql(&url, "INSERT INTO a VALUES (1, 'x')");
-    let mut run = Program::run(folder.path(), "", None);
+    let mut run = Program::run(folder.path(), "--set checkpoint_store=store", None);
     run.until(|_| sql(&url, "TABLE b") == "1|X");
     sql(&url, "UPDATE a SET id = 2");
     run.until(|_| sql(&url, "TABLE b") == "2|X");

@@ -3,7 +3,7 @@
 //! The driver has no setting for that, and shows its stream only to a TLS connector. So it is told to begin with TLS at once, and the
 //! connector here negotiates in its place. It then sees the server's first message, with or without encryption.
 
-use super::server::Address;
+use super::security::Security;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use highwater_core::error::{Error, Result};
@@ -35,9 +35,9 @@ pub(super) struct Handshake {
 }
 
 impl Handshake {
-    /// The connector for `address`. Adapts the driver's `config` to it.
-    pub(super) fn new(address: &Address, config: &mut Config) -> Result<Self> {
-        let guarded = address.guards_password().then(|| config.get_ssl_mode());
+    /// The connector with this `security`, which `guards_password` against a request for clear text. Adapts the driver's `config` to it.
+    pub(super) fn new(security: &Security, guards_password: bool, config: &mut Config) -> Result<Self> {
+        let guarded = guards_password.then(|| config.get_ssl_mode());
         if guarded.is_some() {
             // The driver calls a connector only for a host with a name.
             if config.get_hosts().is_empty() || config.get_hosts().iter().any(|host| matches!(host, Host::Unix(_))) {
@@ -46,7 +46,7 @@ impl Handshake {
             }
             config.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
         }
-        Ok(Handshake { connector: address.security.connector()?, guarded })
+        Ok(Handshake { connector: security.connector()?, guarded })
     }
 }
 

@@ -4,12 +4,7 @@
 //! and repeats its settings in each transaction. That is right for any proxy, so only sources, which cannot work in this way, find out
 //! whether sessions are really shared.
 
-use super::server::{Address, Client};
 use bytes::BytesMut;
-use highwater_core::error::poison::lock;
-use highwater_core::error::{Error, Result};
-use std::collections::BTreeSet;
-use std::sync::Mutex;
 use tokio_postgres::types::{ToSql, Type};
 
 /// Advice for a feature that a pool does not have.
@@ -17,9 +12,6 @@ pub(super) const DIRECT_HELP: &str = "put the server's direct address into 'url'
 
 /// A pattern for the `application_name` of a transaction that goes through a pool.
 pub(super) const APPLICATION_PATTERN: &str = " #[0-9a-f]{8}$";
-
-/// The number of times that two connections compare their sessions. Other clients of a busy pool can hide the sharing from one comparison.
-const COMPARISONS: usize = 10;
 
 /// The types of all parameters.
 const TYPES: [Type; 19] = [
@@ -88,31 +80,4 @@ pub(super) fn with_type(parameter: &(dyn ToSql + Sync)) -> (&(dyn ToSql + Sync),
     let found = TYPES.into_iter().find(|candidate| parameter.to_sql_checked(candidate, &mut BytesMut::new()).is_ok());
     // the driver reports a value that fits no type
     (parameter, found.unwrap_or(Type::TEXT))
-}
-
-/// Fails if the proxy at `address` gives the session of `client` to others, too. `connect` opens another connection.
-pub(super) fn expect_own_session(
-    client: &Client,
-    address: &Address,
-    connect: impl FnOnce() -> Result<Client>,
-) -> Result<()> {
-    static TRIED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let name = format!("{} {:?}", address.location(), address.config.get_user());
-    if lock(&TRIED).contains(&name) {
-        return Ok(());
-    }
-
-    let other = connect()?;
-    let own = client.value("SELECT pg_backend_pid()")?;
-    for _ in 0..COMPARISONS {
-        let held = other.value("BEGIN; SELECT pg_backend_pid()")?;
-        let is_shared = held == own || client.value("SELECT pg_backend_pid()")? != own;
-        other.run("ROLLBACK")?;
-        if is_shared {
-            let error = "'url' names a connection pool in transaction mode, such as PgBouncer, but snapshots and changes need a session of their own";
-            return Err(Error::invalid(error).help(DIRECT_HELP));
-        }
-    }
-    lock(&TRIED).insert(name);
-    Ok(())
 }

@@ -1,5 +1,7 @@
 //! Connections to a server: its address, encryption, time limits, and what its errors mean for the caller.
 
+mod sessions;
+
 use super::handshake::{self, Handshake};
 use super::jdbc::JdbcParameters;
 use super::pool::{self, Transactions};
@@ -341,7 +343,7 @@ impl Client {
         let is_proxied = pid.as_ref().is_some_and(|pid| pid.parse().ok() != announced);
         client.session = pid;
         if is_proxied && needs_session {
-            pool::expect_own_session(&client, address, || Client::log_in(address, place))?;
+            sessions::expect_own_session(&client, address, || Client::log_in(address, place))?;
         } else if is_proxied {
             client.use_pool(address)?;
             return Ok(client);
@@ -359,7 +361,7 @@ impl Client {
     /// A connection without settings.
     fn log_in(address: &Address, place: &str) -> Result<Self> {
         let mut config = address.for_connection()?.into_owned();
-        let handshake = Handshake::new(address, &mut config)?;
+        let handshake = Handshake::new(&address.security, address.guards_password(), &mut config)?;
         let runtime = local_runtime()?;
         let limit = CONNECT_TIMEOUT * u32::try_from(address.config.get_hosts().len()).unwrap_or(1);
         let connected = runtime.block_on(async { timeout(limit, config.connect(handshake.clone())).await });
