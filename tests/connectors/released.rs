@@ -301,6 +301,33 @@ fn a_producer_group_resumes_by_its_pins_and_is_corrected_by_its_key_log() {
 }
 
 #[test]
+#[cfg(feature = "delta")]
+fn a_mirror_of_topics_resumes_with_the_columns_that_it_has_gained() {
+    for archive in Archive::all("topic_mirror") {
+        let _broker = start_broker(&archive);
+        let table = "'connector' = 'delta', 'path' = 'lake/orders'";
+        let notes = format!(
+            "CREATE TABLE orders (note STRING) WITH ({table});
+             CREATE TABLE counts WITH ('connector' = 'file', 'path' = 'counts.csv', 'format' = 'csv', 'sink.overwrite' = 'true')
+             AS SELECT count(*) AS n, count(note) AS notes FROM orders EMIT FINAL;"
+        );
+        fs::write(archive.path("notes.sql"), notes).unwrap();
+        archive.run_until(|rows| {
+            archive.run_to_end("notes.sql");
+            archive.read("counts.csv").trim() == "60,20" && rows.iter().any(|row| row.contains("\"newest\":60"))
+        });
+        assert_eq!(
+            archive.output(),
+            BTreeSet::from([format!("1 totals {}", json!({"n": 60, "total": 1830, "newest": 60}))])
+        );
+
+        fs::remove_dir_all(archive.path("out")).unwrap();
+        archive.copy_to_output(&[("orders", table)]);
+        archive.assert_has_all_rows(&["orders"]);
+    }
+}
+
+#[test]
 fn staged_requests_are_repeated_with_their_idempotency_keys() {
     for archive in Archive::all("http") {
         let received = Arc::new(Mutex::new(Vec::new()));

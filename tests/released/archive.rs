@@ -105,7 +105,13 @@ pub fn relocate(store: &Path, old: &str, new: &str) {
                 record = record.replace(&reference(&before), &reference(&after));
                 fs::write(manifest, after).unwrap();
             }
-            fs::write(path, reseal(&record.replace(old, new))).unwrap();
+            let (before, after) = (read(&path), reseal(&record.replace(old, new)));
+            // A truncated log lists the checksums of the records that it has kept.
+            for boundary in list(&pipeline.join("gc")) {
+                let renewed = read(&boundary).replace(&checksum(before.as_bytes()), &checksum(after.as_bytes()));
+                fs::write(boundary, reseal(&renewed)).unwrap();
+            }
+            fs::write(path, after).unwrap();
         }
         // a reservation is named after its checksum
         for path in list(&pipeline.join("reservations")) {

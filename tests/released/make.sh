@@ -4,7 +4,7 @@
 # VERSION/stores/NAME.tar.gz is a run of pipelines/NAME.sql that was killed or stopped half-way. Some have variants: NAME.spilled has its state
 # on disk, NAME.revisionN that of an earlier plan revision, and NAME.from_now has steps that began without a backfill.
 # whole/NAME.tar.gz is what an undisturbed run writes. Only the first release with a pipeline has it, and one that has corrected its answer.
-# Without names it also runs the make.sh of connectors, server and python.
+# Without names it also runs the scripts of connectors, server and python.
 set -euo pipefail
 # shellcheck source=tests/released/making.sh
 source "$(dirname "${BASH_SOURCE[0]}")/making.sh"
@@ -94,4 +94,5 @@ for name in "${names[@]}"; do
 done
 if [ $# = 0 ]; then
   for part in connectors server python; do "$released/$part/make.sh" "$program" "$version"; done
+  "$released/server/project.sh" "$program" "$version"
 fi

@@ -37,6 +37,11 @@ fn snippets_of_e9f28ac_still_work() {
     check_release("e9f28ac");
 }
 
+#[test]
+fn snippets_of_8aa5da4_still_work() {
+    check_release("8aa5da4");
+}
+
 fn check_release(release: &str) {
     let mut tested_elsewhere: Vec<PathBuf> =
         release_names().take_while(|other| *other != release).flat_map(pages).collect();
@@ -48,7 +53,7 @@ fn check_release(release: &str) {
     let pages: Vec<Vec<Block>> = pages(release).iter().map(|page| blocks(page)).collect();
     assert!(pages.iter().flatten().count() > 20, "{release} has hardly any snippets");
     // the snippets of the releases in between read only the first one's examples
-    let root = releases().join(if release == "e9f28ac" { release } else { "7cd9b95" });
+    let root = releases().join(if ["e9f28ac", "8aa5da4"].contains(&release) { release } else { "7cd9b95" });
     let wrong: Vec<String> = pages.iter().flat_map(|page| check_page(page, &known, &root)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 }

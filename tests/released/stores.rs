@@ -183,6 +183,11 @@ fn stores_of_e9f28ac_open_whole() {
 }
 
 #[test]
+fn stores_of_8aa5da4_open_whole() {
+    check_release("8aa5da4", &["joins", "ordered", "windows.spilled"]);
+}
+
+#[test]
 fn parts_that_f470350_wrote_at_least_once_stay_when_their_folder_is_moved_and_their_table_changed() {
     let archive = |kind: &str| unpack(&releases().join(format!("f470350/{kind}/written_at_least_once.tar.gz")));
     let folder = archive("stores");

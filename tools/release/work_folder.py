@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-# The commit of 0.4.0, from which the rolling upgrade starts.
-PREVIOUS_COMMIT = "e9f28ac"
+# The commit of 0.5.0, from which the rolling upgrade starts.
+PREVIOUS_COMMIT = "8aa5da4b"
 
 
 def checksum(file: Path) -> str:

@@ -3,7 +3,9 @@
 //! tests/released/server/make.sh says what the release's server has done.
 
 use super::{Machine, PATIENCE, own_network, wait_for};
-use crate::released::archive::{list, name_of, of_each_release, read, release_names, relocate_files, unpack};
+use crate::released::archive::{
+    list, name_of, of_each_release, read, release_names, relocate_files, unpack, written_rows,
+};
 use crate::released::formats::reader::assert_last_release_reads;
 use highwater::checkpoint::feed::{Base, Feed, FollowerId};
 use highwater::checkpoint::journal::Journal;
@@ -74,7 +76,7 @@ fn machine_of(archive: &Path) -> Machine {
     let new = machine.folder.path().canonicalize().unwrap();
     let new = new.to_str().unwrap();
     relocate_files(machine.folder.path());
-    for answer in fs::read_dir(machine.path("answers")).unwrap().map(|entry| entry.unwrap().path()) {
+    for answer in list(&machine.path("answers")) {
         fs::write(&answer, read(&answer).replace(old.trim(), new)).unwrap();
     }
     machine
@@ -211,6 +213,28 @@ fn the_pipelines_of_a_released_server_go_on() {
         if release_names().last() == archive.parent().map(name_of) {
             assert_last_release_reads(machine.folder.path());
         }
+    }
+}
+
+#[test]
+fn a_released_project_goes_on_after_its_undo_and_is_unchanged() {
+    for archive in of_each_release("project.tar.gz") {
+        let mut machine = machine_of(&archive);
+        let wait_for_sums = |machine: &Machine, end: u64| {
+            let sum = |part| json!({"part": part, "total": (0..end).filter(|n| n % 3 == part).sum::<u64>()});
+            let wanted = BTreeSet::from([0, 1, 2].map(|part| format!("1 sums {}", sum(part))));
+            wait_for("sums", || (written_rows(&machine.path("out")) == wanted).then_some(()));
+        };
+        machine.append(20..30);
+        machine.start();
+        wait_for_sums(&machine, 30);
+        machine.ask(&["plan", "--project", "shop"]);
+
+        // The reader goes on through an edit of the view that the release has shared.
+        let edited = read(&machine.path("shop/source.sql")).replace("GROUP BY", "WHERE n < 25 GROUP BY");
+        fs::write(machine.path("shop/source.sql"), edited).unwrap();
+        machine.ask(&["apply", "--project", "shop", "--recompute"]);
+        wait_for_sums(&machine, 25);
     }
 }
 

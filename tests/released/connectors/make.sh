@@ -2,7 +2,7 @@
 # Writes the stores of tests/connectors/released.rs: make.sh PATH/OF/highwater VERSION [NAME…]
 #
 # VERSION/connectors/NAME.tar.gz has NAME.sql as p.sql, the store of a run that was cut short, and what the external system had then.
-# It needs the servers of tools/, jq, and Python with the packages pymysql and cassandra-driver.
+# It needs the servers of tools/, jq, kcat, and Python with the packages pymysql and cassandra-driver.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=tests/released/making.sh
@@ -123,6 +123,24 @@ make_kafka() {
   killed_at commit.recorded --workers 2 --set 'checkpoint_interval=3 epochs'
   # with another number of workers the records are published before a row is read
   killed_at publish.committed@3 --workers 1
+  kill $broker
+  wait $broker || true
+}
+
+# The rows 21 to 40 bring a further field, by which the table grows. The others up to 60 come after the stop.
+make_topic_mirror() {
+  start_broker
+  produce() { kcat -P -b "$address" -t shop.orders; }
+  write_rows 1 20 "'connector' = 'kafka', 'properties.bootstrap.servers' = '$address', 'topic' = 'shop.orders', 'format' = 'json', 'topic.create' = 'true'"
+  "$program" run p.sql --no-progress --log warn --workers 2 &
+  await has_read 20
+  rows 21 40 | jq -c '.note = "new"' | produce
+  await has_read 40
+  await grep -r 'part-.*note' lake/orders/_delta_log
+  kill $!
+  wait $!
+  rows 41 60 | produce
+  expect_stored '"note"'
   kill $broker
   wait $broker || true
 }

@@ -1,7 +1,8 @@
 //! Compares the plans of the repository's definitions with the golden files in golden_plans/.
 //!
 //! A checkpoint finds each step's state by digests of the plan, so a planner that gives other digests loses the state of running
-//! pipelines. The plans are those of queries that were restored from a release. [`summary`] describes the lines of a golden file.
+//! pipelines. Each definition is planned as a query that was restored from 0.3.0, which [`summary`] describes, and as a new one, whose
+//! [`descriptors`] are in the folder of that name.
 //!
 //! | variable | effect |
 //! |---|---|
@@ -11,6 +12,7 @@
 
 mod connectors;
 mod definitions;
+mod descriptors;
 mod matching;
 mod summary;
 
@@ -32,11 +34,24 @@ fn describe_change(definition: &Definition, recorded: &str, found: &str) -> Stri
 }
 
 fn check(group: &str, definitions: &[Definition]) {
+    let plans_all = highwater_testkit::is_soak() || update_mode() == "all";
+    check_file(group, definitions, |definition, recorded| match recorded {
+        Some(recorded) if !plans_all && summary::has_recorded_plans(definition, recorded) => recorded.to_owned(),
+        _ => summary::summarize(definition),
+    });
+    check_file(&format!("descriptors/{group}"), definitions, |definition, _| descriptors::summarize(definition));
+}
+
+fn update_mode() -> String {
+    std::env::var("UPDATE_GOLDEN_PLANS").unwrap_or_default()
+}
+
+/// Compares the golden file of `group` with what `summarize` says of each definition, given the summary that is recorded.
+fn check_file(group: &str, definitions: &[Definition], summarize: impl Fn(&Definition, Option<&str>) -> String) {
     let path = format!("tests/suite/sql/golden_plans/{group}.txt");
     let golden = fs::read_to_string(&path).unwrap_or_default();
     let recorded = parse_golden(&golden);
-    let update = std::env::var("UPDATE_GOLDEN_PLANS").unwrap_or_default();
-    let plans_all = highwater_testkit::is_soak() || update == "all";
+    let update = update_mode();
 
     let mut entries = Vec::new();
     let mut new = Vec::new();
@@ -44,10 +59,7 @@ fn check(group: &str, definitions: &[Definition]) {
     let mut details = String::new();
     for definition in definitions {
         let title = definition.title.as_str();
-        let found = match recorded.get(title) {
-            Some(recorded) if !plans_all && summary::has_recorded_plans(definition, recorded) => (*recorded).to_owned(),
-            _ => summary::summarize(definition),
-        };
+        let found = summarize(definition, recorded.get(title).copied());
         match recorded.get(title) {
             None => new.push(title),
             Some(recorded) if *recorded != found => {

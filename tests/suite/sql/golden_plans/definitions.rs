@@ -26,14 +26,16 @@ impl Definition {
 
     /// Plans it as a restored query of 0.3.0 with the rules of `revision`, by default the newest.
     pub fn plan(&self, revision: Option<&str>) -> Result<Plan> {
-        let connectors = PlanningConnectors::for_file(&self.path);
         let settings = Vec::from_iter(revision.map(revision_setting));
-        let choices = Choices { rules: Rules::OF_0_3, ..Choices::default() };
+        self.plan_with(&settings, &Choices { rules: Rules::OF_0_3, ..Choices::default() })
+    }
+
+    pub fn plan_with(&self, settings: &[(String, String)], choices: &Choices) -> Result<Plan> {
+        let connectors = PlanningConnectors::for_file(&self.path);
         if graph::is_graph(&self.path) {
-            graph::plan_with(self.text(), &settings, &choices, &connectors)
-                .map_err(|errors| Error::join(errors).unwrap())
+            graph::plan_with(self.text(), settings, choices, &connectors).map_err(|errors| Error::join(errors).unwrap())
         } else {
-            sql::plan_with(self.text(), &settings, &choices, &connectors)
+            sql::plan_with(self.text(), settings, choices, &connectors)
         }
     }
 
