@@ -109,6 +109,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "connector/certificates.rs",
             "connector/cloud/host.rs",
             "connector/oauth.rs",
+            "connector/redirects.rs",
             "connector/registry",
             "connector/retry.rs",
             "files/iceberg/catalog/client.rs",
