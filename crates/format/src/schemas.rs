@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The first byte of a prefix with an id, and of one with a GUID.
-const MAGIC: u8 = 0;
+pub(crate) const MAGIC: u8 = 0;
 const GUID_MAGIC: u8 = 1;
 
 /// Length of the prefix, in bytes.

@@ -4,6 +4,8 @@
 //! secrets, and others would break what the connector promises. Values are secrets until shown otherwise: nothing here
 //! prints one.
 
+mod security;
+
 use crate::client::ClientMonitor;
 use crate::google_login::GoogleLogin;
 use crate::jaas::{self, PROPERTY as JAAS};
@@ -12,7 +14,6 @@ use crate::oauth::{EXTENSIONS, TokenSource, Tokens, parse_extensions};
 use crate::oidc::{self, OidcLogin};
 use crate::refusal::STATISTICS_INTERVAL;
 use crate::renewal::{self, Monitored};
-use crate::security::Security;
 use crate::token::UNNAMED;
 use highwater_connector::aws::CredentialChain;
 use highwater_connector::certificates::system_authorities;
@@ -22,6 +23,7 @@ use rdkafka::config::FromClientConfigAndContext;
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::KafkaError;
 use rdkafka::{ClientConfig, ClientContext};
+use security::Security;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +85,7 @@ pub(crate) struct Connection {
 }
 
 /// Not one of librdkafka's own properties: it requests tokens by a callback.
-pub(crate) const TOKEN: &str = "sasl.oauthbearer.token";
+const TOKEN: &str = "sasl.oauthbearer.token";
 
 /// Properties for both sides.
 const COMMON: &[&str] = &[

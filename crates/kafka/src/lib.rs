@@ -37,7 +37,6 @@ mod record;
 mod refusal;
 mod renewal;
 pub mod sample;
-mod security;
 mod settings;
 mod shared;
 mod sink;

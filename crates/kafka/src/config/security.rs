@@ -1,6 +1,6 @@
 //! Refuses properties for TLS and for logins that librdkafka would ignore. It would then connect in clear text, or as nobody.
 
-use crate::config::{PROPERTIES, TOKEN};
+use super::{PROPERTIES, TOKEN};
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ const PAIRS: [(&str, &str); 3] = [
 
 /// The properties for TLS and SASL that a table gives, under their own names. Those of a login are later replaced by others.
 #[derive(Clone)]
-pub(crate) struct Security(Vec<(String, Secret)>);
+pub(super) struct Security(Vec<(String, Secret)>);
 
 impl Security {
-    pub(crate) fn read(options: &Options) -> Self {
+    pub(super) fn read(options: &Options) -> Self {
         let own = options.each(&PROPERTIES).filter(|(name, _)| name.starts_with("ssl.") || name.starts_with("sasl."));
         // This value turns a check off, which no connection without TLS makes.
         let given = own.filter(|(name, option)| {
@@ -30,7 +30,7 @@ impl Security {
     }
 
     /// Checks them against the `properties` that librdkafka gets, unless that needs a reference to be resolved.
-    pub(crate) fn check_unresolved(&self, properties: &BTreeMap<String, Secret>) -> Result<()> {
+    pub(super) fn check_unresolved(&self, properties: &BTreeMap<String, Secret>) -> Result<()> {
         let mut deciding = MECHANISMS.iter().chain([&PROTOCOL]).filter_map(|name| properties.get(*name));
         if deciding.any(Secret::is_reference) {
             return Ok(());
@@ -39,7 +39,7 @@ impl Security {
     }
 
     /// As [`Security::check_unresolved`], with references. One that resolves to nothing counts as left out.
-    pub(crate) fn check(&self, properties: &BTreeMap<String, Secret>) -> Result<()> {
+    pub(super) fn check(&self, properties: &BTreeMap<String, Secret>) -> Result<()> {
         self.check_given(properties, has_text)
     }
 
