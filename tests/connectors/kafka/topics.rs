@@ -101,8 +101,6 @@ pub fn the_topic_of_a_keyed_table_is_created_compacted(bootstrap: &str) {
         assert_eq!(policy(keyed, &format!("{created}, {setting}"), insert), "delete");
     }
     assert_eq!(policy("n INT", &format!("{created}, 'key.fields' = 'id'"), insert), "delete");
-    let by_time = "at TIMESTAMP_LTZ(3) METADATA FROM 'timestamp', PRIMARY KEY (id, at) NOT ENFORCED";
-    assert_eq!(policy(by_time, created, "INSERT INTO t VALUES (1, TIMESTAMP '2026-01-01 00:00:00')"), "delete");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Records of Confluent's own serializers, and the registry's interface. `tools/foreign/confluent.py` makes the fixtures.
 
 mod debezium;
+mod encryption;
 mod logins;
 mod subjects;
 
@@ -147,7 +148,7 @@ fn records_of_confluents_serializers_are_read_with_ids_in_prefixes_and_in_header
     });
 }
 
-/// Starts a registry that gives each schema the id 7. Returns its address, and the last request's body for each subject.
+/// Starts a registry that gives each schema the id 7. Returns its address, and the last schema that was sent for each subject.
 fn recording_registry() -> (String, Arc<Mutex<BTreeMap<String, Value>>>) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -155,7 +156,7 @@ fn recording_registry() -> (String, Arc<Mutex<BTreeMap<String, Value>>>) {
     let noted = Arc::clone(&subjects);
     let register = move |uri: Uri, body: String| async move {
         let subject = uri.path().split('/').nth(2).unwrap().to_owned();
-        noted.lock().unwrap().insert(subject, serde_json::from_str(&body).unwrap());
+        noted.lock().unwrap().extend(serde_json::from_str(&body).ok().map(|schema| (subject, schema)));
         r#"{"id":7}"#
     };
     listener.set_nonblocking(true).unwrap();
@@ -253,6 +254,45 @@ fn another_node_or_another_question_finds_the_schema() {
         assert_eq!(strict.take_asked()[..2], ["/schemas/ids/7?subject=t-value", "/schemas/ids/7"]);
         assert_eq!(busy.take_asked().len(), 1, "the node that has answered is asked first");
     }
+}
+
+#[test]
+fn a_request_that_times_out_is_repeated() {
+    let cluster = Cluster::start(json!({}));
+    cluster.fill("t", &json!([{ "value": "00000000070e" }]));
+    let record = |fields: Value| json!({ "type": "record", "name": "R", "fields": fields }).to_string();
+    let [n, m] = [json!({ "name": "n", "type": "int" }), json!({ "name": "m", "type": "int", "default": 5 })];
+    let [old, new] = [record(json!([n])), record(json!([n, m]))];
+    let asked = Mutex::new(Vec::new());
+    let slow = Web::start(move |path| {
+        let mut asked = asked.lock().unwrap();
+        if !asked.contains(&path.to_owned()) {
+            asked.push(path.to_owned());
+            return (408, String::new());
+        }
+        (200, json!({ "id": 8, "schema": if path.starts_with("/schemas/ids/7") { &old } else { &new } }).to_string())
+    });
+    let options = format!("{}, 'format' = 'avro', 'schema.registry.url' = '{}'", cluster.topic("t"), slow.address);
+    assert_eq!(read(&format!("(n INT, m INT) WITH ({options})"), "n; m"), "7 5");
+}
+
+#[test]
+fn a_login_stays_with_its_registry_and_a_certificate_needs_tls() {
+    let cluster = Cluster::start(json!({ "/schemas/ids/7": { "schema": "\"int\"" } }));
+    cluster.fill("t", &json!([{ "value": "00000000070e" }]));
+    let elsewhere = cluster.registry.address.clone();
+    let moved = Web::start_with(move |path| (307, Some(format!("{elsewhere}{path}")), String::new()));
+    let with = |more: &str| {
+        let options = format!("'format' = 'avro', 'schema.registry.url' = '{}'{more}", moved.address);
+        read(&format!("(n INT) WITH ({}, {options})", cluster.topic("t")), "n")
+    };
+    assert_contains(&with(", 'schema.registry.token' = 'made-up'"), "a login is not sent to another origin");
+    assert_eq!(cluster.registry.take_asked(), [""; 0]);
+    assert_eq!(with(""), "7");
+
+    assert_contains(&with(", 'schema.registry.ca-certificate' = 'a'"), "ca-certificate' has no effect");
+    let identity = ", 'schema.registry.certificate.pem' = 'a', 'schema.registry.key.pem' = 'b'";
+    assert_contains(&with(identity), "certificate.pem' has no effect");
 }
 
 #[test]

@@ -335,6 +335,21 @@ fn headers_are_sent_only_to_the_origin_of_the_url() {
 }
 
 #[test]
+fn no_key_reaches_another_origin_that_redirects_to_itself() {
+    let other = Web::start_with(|path| match path {
+        "/first" => (307, Some("/sizes/away".into()), String::new()),
+        _ => (200, None, answer(path).1),
+    });
+    let elsewhere = format!("{}/first", other.address);
+    let web = Web::start_with(move |_| (307, Some(elsewhere.clone()), String::new()));
+    for options in [", 'http.authorization' = 'Bearer made-up'", ""] {
+        let table = sizes(&format!("{}/{{word}}?key=made-up", web.address), options);
+        assert_eq!(outcome(&words(&["away"]), &table).unwrap(), [row!("away".to_owned(), 1_i64, 4_i64)]);
+    }
+    assert_eq!([other.tokens(), other.headers("referer")].concat(), vec![None; 8]);
+}
+
+#[test]
 fn a_key_that_no_address_can_name_has_no_row() {
     let web = Web::start(answer);
     let url = format!("{}/sizes/{{word}}", web.address);

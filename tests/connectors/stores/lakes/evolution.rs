@@ -249,7 +249,10 @@ fn a_key_column_that_would_round_is_refused() {
     for micros in [1, 2, 1] {
         insert(&table, columns, &format!("(TIMESTAMP '2026-01-01 00:00:00.00000{micros}', 0)")).unwrap();
     }
-    assert_eq!(query("", &table, "SELECT count(*) AS n, count(DISTINCT k) AS k FROM t"), [r#"{"n":2,"k":2}"#]);
+    assert_eq!(
+        query("", &table, "SELECT count(*) AS n, count(DISTINCT k) AS k FROM t EMIT FINAL"),
+        [r#"{"n":2,"k":2}"#]
+    );
 }
 
 #[test]

@@ -167,7 +167,7 @@ fn a_replaced_row_expires_while_no_rows_arrive() {
         let sql = format!(
             "{settings} CREATE TABLE s (id BIGINT) WITH ('connector' = 'file', 'path' = 'in.csv', 'format' = 'csv', 'scan.follow' = 'true');
              CREATE TABLE t (id BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ({}); INSERT INTO t SELECT id FROM s;",
-            table.with("write.upsert.enabled", "true").with("sink.rolling.interval", "0 s").sql()
+            table.with("sink.shared", "true").with("sink.rolling.interval", "0 s").sql()
         );
         let input = folder_with(&sql);
 std::fs::write(input.path().join("in.csv"), "0\n").unwrap();
