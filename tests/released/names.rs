@@ -80,7 +80,7 @@ fn options_and_settings_keep_their_names_and_defaults() {
             let is_value = is_value && default != "`highwater_TABLE_OID`";
             // 0.3.0 and 0.4.0 disagree on it, and `auto` has of each what docs/operations/upgrading.md lists
             let is_value = is_value && !(option.1 == "`schema_inference`" && *found == "`auto`");
-            // 0.6.0 has changed it, with a step in docs/operations/upgrading.md
+            // 0.6.0 has changed it, with a step in the changelog
             let is_value = is_value && !(option.0 == "connector delta" && option.1 == "`write.upsert.enabled`");
             assert!(!is_value || *found == default, "the default of {option:?} was {default}, and is {found}");
         }

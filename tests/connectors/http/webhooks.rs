@@ -155,7 +155,7 @@ fn a_request_is_answered_only_after_its_commit() {
 #[test]
 fn a_request_survives_a_kill_although_the_definition_names_no_store() {
     let folder = pipeline("http", "");
-    let flags = "--set checkpoint_store= --no-restart";
+    let flags = "--set checkpoint_store=";
     for id in 1..=2 {
         let mut run = Program::run(folder.path(), flags, None);
         assert!(ask(connect(&mut run), &post("", &event(id))).starts_with("200"));
