@@ -264,6 +264,38 @@ fn a_pipeline_without_a_store_resumes_from_any_folder() {
 }
 
 #[test]
+fn a_default_store_is_refused_once_its_pipeline_has_moved_on() {
+    let broker = start_broker();
+    let shop = Shop::with_topic(&broker);
+    // An earlier store is no successor.
+    shop.expect_copies(shop.start("--set checkpoint_store=earlier"), &[0, 1]);
+    shop.expect_copies(shop.start("--write-again"), &[0, 0, 1, 1]);
+    shop.append(2..3);
+    shop.expect_copies(shop.start(""), &[0, 0, 1, 1, 2]);
+
+    shop.ask("state save shop.sql moved");
+    let store = fs::read_dir(shop.path("state/highwater/runs")).unwrap().next().unwrap().unwrap().path();
+    let savepoint = store.join("pipeline/savepoints/moved");
+    shop.append(3..4);
+    let moved =
+        format!("--set checkpoint_store=later --set pipeline.name=shop --from-savepoint {}", savepoint.display());
+    shop.expect_copies(shop.start(&moved), &[0, 0, 1, 1, 2, 3]);
+    shop.expect_refusal(shop.start(""), &["has gone on writing its target", "/later", "'sink.shared'"]);
+    assert_eq!(shop.copies(), [0, 0, 1, 1, 2, 3]);
+}
+
+#[test]
+fn a_pipeline_begins_anew_once_its_default_store_and_its_target_are_emptied() {
+    let shop = Shop::with_files(FILES);
+    shop.expect_copies(shop.start(""), &[0, 1]);
+    assert_says(&shop.log(), &["`highwater state rm shop.sql --all`"]);
+    shop.ask("state rm shop.sql --all");
+    shop.expect_refusal(shop.start(""), &["an earlier checkpoint store", "to begin anew, empty the target"]);
+    fs::remove_dir_all(shop.path("out")).unwrap();
+    shop.expect_copies(shop.start(""), &[0, 1]);
+}
+
+#[test]
 fn printing_and_bounded_jobs_leave_nothing_behind() {
     let shop = Shop::with_files(FILES);
     shop.edit(", 'scan.follow' = 'true'", "");

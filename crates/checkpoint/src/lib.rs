@@ -26,6 +26,7 @@ pub mod decide;
 pub mod feed;
 pub mod gaps;
 pub mod history;
+pub mod incarnations;
 pub mod journal;
 pub mod legacy;
 pub mod log;

@@ -3,9 +3,10 @@
 //! An older generation appends nothing after the `Start` of a newer one, so a process that was replaced cannot commit.
 //! [`sweep`](crate::sweep) deletes old records.
 
+use crate::incarnations;
 use crate::journal::Journal;
 use crate::manifest::ManifestRef;
-use crate::store::{Store, nonce};
+use crate::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Ceiling, Epoch, Micros, SplitReport, Watermark};
 use serde::{Deserialize, Serialize};
@@ -512,7 +513,7 @@ impl Log {
         version: &str,
         restores: impl Fn(&Log) -> Result<Option<Epoch>>,
     ) -> Result<u64> {
-        let new_id = nonce()?;
+        let new_id = incarnations::create(self.starter.as_ref().map(|starter| starter.at))?;
         let number = self.append_with(|log| {
             // another pipeline may have started under this name a moment ago
             log.starter.iter().try_for_each(|starter| log.expect_definition(&starter.definition))?;

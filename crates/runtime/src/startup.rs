@@ -41,7 +41,7 @@ use refused_copies::{expect_copies_accepted, set_aside};
 use sinks::{expect_targets, pin_sinks};
 use std::collections::BTreeSet;
 use takeovers::with_takeover_count;
-use targets::{compare_markers, must_be_only_copy, refuse_second_store};
+use targets::{compare_markers, must_be_only_copy, refuse_abandoned_store, refuse_second_store};
 use tracing::info;
 
 /// The version that the log records with each start.
@@ -79,6 +79,8 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
     let is_only_copy = must_be_only_copy(plan, &log, options);
     if is_only_copy {
         refuse_second_store(local, store, &log, &dry_run.beginning, options)?;
+    } else if options.has_default_store && log.last_epoch().is_some() {
+        refuse_abandoned_store(local, &log, &dry_run.beginning, options)?;
     }
     compare_markers(local, store, &mut log, generation, &dry_run.beginning, &options.from)?;
 

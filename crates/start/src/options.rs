@@ -46,6 +46,8 @@ pub struct StartOptions {
     pub skip_refused: bool,
     /// Allows a first start although its targets have rows that the pipeline has written from another store.
     pub write_again: bool,
+    /// True if the user has not named the store, and so may have left it for another without knowing.
+    pub has_default_store: bool,
     /// The records to skip and the watermarks to reset.
     pub repairs: Repairs,
     /// The rows after which earlier generations died. If set, sources read row by row.

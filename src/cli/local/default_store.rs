@@ -49,6 +49,11 @@ fn reserving_source(plan: &Plan) -> Option<&SourceStep> {
     plan.sources().map(|(_, step)| step).find(reserves)
 }
 
+/// True if `plan`, which is that of `file`, has the default store.
+pub fn is_used(plan: &Plan, file: &Path) -> bool {
+    plan.settings.checkpoint_store.as_ref().is_some_and(|store| location_for(file).as_ref() == Some(store))
+}
+
 /// Creates the default store if `plan`, which is that of `file`, has it. Refuses a plan that needs a store which the user has to name.
 pub fn prepare(plan: &Plan, file: &Path, spans_machines: bool) -> Result<()> {
     let refuse = |reason: String| {
@@ -71,7 +76,7 @@ pub fn prepare(plan: &Plan, file: &Path, spans_machines: bool) -> Result<()> {
             None => "gets none by default, because its definition is not in a file".to_owned(),
         });
     };
-    if location_for(file).as_ref() != Some(location) {
+    if !is_used(plan, file) {
         return Ok(());
     }
     if spans_machines {
@@ -80,6 +85,9 @@ pub fn prepare(plan: &Plan, file: &Path, spans_machines: bool) -> Result<()> {
     if let Err(error) = private::create_folder(Path::new(location)) {
         return refuse(format!("{location} cannot be created: {error}"));
     }
-    tracing::info!("checkpoints are in {location}; the next run of this file resumes from them");
+    tracing::info!(
+        "checkpoints are in {location}; each run of this file resumes from them, until `highwater state rm {} --all`",
+        file.display()
+    );
     Ok(())
 }

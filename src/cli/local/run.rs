@@ -259,6 +259,7 @@ fn run_version(
     let command = skip_command(&arguments.definition, &plan, &origin, &arguments.repairs.repairs().skips, is_attempt);
     let mut start_options = arguments.start_options(origin, attempt, connectors);
     start_options.repairs.command = Some(command);
+    start_options.has_default_store = default_store::is_used(&plan, &arguments.definition.file);
     let own_store = store.as_ref().filter(|_| start_options.order.attempt.is_none());
     let requests = own_store.map(|store| TakenRequests::take(store, &mut start_options)).transpose()?;
     let order = start_options.order.clone();
@@ -460,6 +461,7 @@ impl Arguments {
             undo: self.undo,
             skip_refused,
             write_again,
+            has_default_store: false,
             repairs: self.repairs.repairs(),
             isolate,
             starter,

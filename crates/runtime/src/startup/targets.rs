@@ -6,23 +6,27 @@
 use crate::context::local::Local;
 use crate::sink::publisher::ledger::{shard_name, store_root};
 use crate::sink::publisher::machine::check_not_ahead;
+use highwater_checkpoint::incarnations::start_of;
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::markers::record_ahead;
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::unnamed::{DEFAULT_NAME, name_from_file};
 use highwater_connector::markers::{FoundMarker, MarkerSearch};
-use highwater_connector::{Context, Delivery, ShardName};
+use highwater_connector::{Delivery, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::Epoch;
 use highwater_plan::{Plan, SinkStep};
 use highwater_start::beginning::Beginning;
 use highwater_start::{StartFrom, StartOptions};
+use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 use tracing::debug;
 
 /// The time for which a restart waits for all answers together.
 const PATIENCE: Duration = Duration::from_secs(2);
+
+const HOW_TO_SHARE: &str =
+    "if several pipelines are meant to write this target, set the table's option 'sink.shared' = 'true'";
 
 /// An exactly-once sink, with the name of its first shard.
 type NamedSink = (SinkStep, ShardName);
@@ -43,14 +47,7 @@ pub(super) fn refuse_second_store(
     dry_run: &Beginning,
     options: &StartOptions,
 ) -> Result<()> {
-    let mut sinks = exactly_once_sinks(&local.plan, log, dry_run);
-    sinks.retain(|(sink, _)| !sink.is_shared);
-    let Some((_, first)) = sinks.first() else { return Ok(()) };
-    // A definition without a name is called one way by `run`, and another by a server.
-    let file = options.starter.as_ref().map(|starter| name_from_file(&starter.definition.file));
-    let former_names = Vec::from_iter(file.into_iter().chain([DEFAULT_NAME.to_owned()]));
-    let mut search = MarkerSearch::for_others(first.clone(), &former_names, &local.context);
-
+    let Some((sinks, mut search)) = search_for_others(local, log, dry_run, options) else { return Ok(()) };
     for (sink, own) in sinks {
         let within_table = |error: Error| error.within(format!("table \"{}\"", sink.table));
         let found = match find_markers(&sink, own, &mut search) {
@@ -67,21 +64,65 @@ pub(super) fn refuse_second_store(
     Ok(())
 }
 
+/// The sinks whose targets are not shared, and a search for the markers of other stores in them. None if there are no such sinks.
+fn search_for_others(
+    local: &Local,
+    log: &Log,
+    dry_run: &Beginning,
+    options: &StartOptions,
+) -> Option<(Vec<NamedSink>, MarkerSearch)> {
+    let mut sinks = exactly_once_sinks(&local.plan, log, dry_run);
+    sinks.retain(|(sink, _)| !sink.is_shared);
+    // A definition without a name is called one way by `run`, and another by a server.
+    let file = options.starter.as_ref().map(|starter| name_from_file(&starter.definition.file));
+    let former_names = Vec::from_iter(file.into_iter().chain([DEFAULT_NAME.to_owned()]));
+    let search = MarkerSearch::for_others(sinks.first()?.1.clone(), &former_names, &local.context);
+    Some((sinks, search))
+}
+
+fn describe_store(marker: &FoundMarker) -> String {
+    marker.store.as_ref().map_or("another checkpoint store".to_owned(), |at| format!("the checkpoint store {at}"))
+}
+
 fn written_from_other_store(marker: &FoundMarker, plan: &Plan, store: &Store) -> Error {
     let pipeline = &marker.shard.pipeline;
-    let is_own = |location: &String| *pipeline == plan.settings.name && *location == store_root(store);
-    let other = match &marker.store {
-        Some(location) if is_own(location) => format!("an earlier checkpoint store at {location}"),
-        Some(location) => format!("the checkpoint store {location}"),
-        None => "another checkpoint store".to_owned(),
+    let (other, to_go_on) = match &marker.store {
+        Some(location) if *pipeline == plan.settings.name && *location == store_root(store) => {
+            (format!("an earlier checkpoint store at {location}"), "restore that store")
+        }
+        _ => (
+            describe_store(marker),
+            "use the 'checkpoint_store' and 'pipeline.name' of that pipeline, or a copy of its savepoint with --from-savepoint",
+        ),
     };
     Error::invalid(format!(
         "pipeline '{pipeline}' has written its target from {other}, and this start has no checkpoint, so it would write those rows again"
     ))
-    .help(
-        "resume with the 'checkpoint_store' and 'pipeline.name' of that pipeline; if several pipelines are meant to write this target, set the \
-         table's option 'sink.shared' = 'true'; or pass --write-again, after which the target has the rows of both",
-    )
+    .help(format!(
+        "to go on, {to_go_on}; to begin anew, empty the target; {HOW_TO_SHARE}; or pass --write-again, after which the target has the rows of both"
+    ))
+}
+
+/// Refuses a restart if the pipeline has since gone on from another store, as after a move to a server.
+pub(super) fn refuse_abandoned_store(
+    local: &Local,
+    log: &Log,
+    dry_run: &Beginning,
+    options: &StartOptions,
+) -> Result<()> {
+    let Some((sinks, search)) = search_for_others(local, log, dry_run, options) else { return Ok(()) };
+    let since = log.incarnation().and_then(start_of)..=Some(local.context.clock.wall());
+    let is_later = |(marker, _): &(FoundMarker, String)| since.contains(&start_of(&marker.shard.incarnation));
+    let Some((marker, table)) = ask_briefly(sinks, search).into_iter().find(is_later) else { return Ok(()) };
+    let error = Error::invalid(format!(
+        "pipeline '{}' has gone on writing its target from {}, so a start from the default store would write those rows again",
+        marker.shard.pipeline,
+        describe_store(&marker)
+    ));
+    let help = format!(
+        "run it there, or use its 'checkpoint_store' and 'pipeline.name'; to begin anew, empty the target and run `highwater state rm FILE --all`; {HOW_TO_SHARE}"
+    );
+    Err(error.help(help).within(format!("table \"{table}\"")))
 }
 
 /// Refuses a restart of `generation` if a target has a marker that is ahead of the `log`. For a start from an earlier point, it records
@@ -98,9 +139,10 @@ pub(super) fn compare_markers(
     let last = dry_run.manifest.as_ref().map_or(last, |restored| restored.epoch.max(last));
     let mut sinks = exactly_once_sinks(&local.plan, log, dry_run);
     sinks.retain(|(sink, _)| sink.sink.staging().is_some_and(|staging| !staging.repeats()));
-    let Some((marker, table)) = newest_marker(sinks, &local.context).filter(|(marker, _)| *marker > last) else {
-        return Ok(());
-    };
+    let Some((_, first)) = sinks.first() else { return Ok(()) };
+    let search = MarkerSearch::for_own(first.clone(), &local.context);
+    let newest = ask_briefly(sinks, search).into_iter().map(|(marker, table)| (marker.epoch, table)).max();
+    let Some((marker, table)) = newest.filter(|(marker, _)| *marker > last) else { return Ok(()) };
 
     // A newer generation would explain the marker, too.
     log.refresh()?;
@@ -112,25 +154,25 @@ pub(super) fn compare_markers(
     check_not_ahead(Some(marker), Some(last)).map_err(|error| error.within(format!("table \"{table}\"")))
 }
 
-/// The newest marker that the targets of `sinks` report within [`PATIENCE`], with its table.
-fn newest_marker(sinks: Vec<NamedSink>, context: &Context) -> Option<(Epoch, String)> {
-    let mut search = MarkerSearch::for_own(sinks.first()?.1.clone(), context);
+/// The markers that the targets of `sinks` report within [`PATIENCE`], each with its table.
+fn ask_briefly(sinks: Vec<NamedSink>, mut search: MarkerSearch) -> Vec<(FoundMarker, String)> {
+    let clock = Arc::clone(&search.context.clock);
     let (sender, answers) = channel();
     let ask = move || {
         for (sink, own) in sinks {
             let found = find_markers(&sink, own, &mut search);
             let found = found.inspect_err(|error| debug!(table = sink.table, %error, "cannot read the markers now"));
-            let newest = found.iter().flatten().map(|marker| marker.epoch).max();
-            if sender.send(newest.map(|epoch| (epoch, sink.table))).is_err() {
+            let with_table = found.into_iter().flatten().map(|marker| (marker, sink.table.clone()));
+            if sender.send(Vec::from_iter(with_table)).is_err() {
                 return;
             }
         }
     };
-    // The thread is not joined, because a target may take a minute to fail.
-    std::thread::Builder::new().name("markers".into()).spawn(ask).ok()?;
-    let deadline = context.clock.monotonic() + PATIENCE;
-    let next_answer = || answers.recv_timeout(deadline.saturating_sub(context.clock.monotonic())).ok();
-    std::iter::from_fn(next_answer).flatten().max()
+    // The thread is not joined, because a target may take a minute to fail. If it cannot be started, there are no answers.
+    let _ = std::thread::Builder::new().name("markers".into()).spawn(ask);
+    let deadline = clock.monotonic() + PATIENCE;
+    let next_answer = || answers.recv_timeout(deadline.saturating_sub(clock.monotonic())).ok();
+    std::iter::from_fn(next_answer).flatten().collect()
 }
 
 fn exactly_once_sinks(plan: &Plan, log: &Log, dry_run: &Beginning) -> Vec<NamedSink> {
