@@ -68,7 +68,8 @@ impl Totals {
     #[track_caller]
     fn run_until(&self, flags: &str, mut holds: impl FnMut() -> bool) {
         let mut run = self.run(flags, None);
-        run.until(|_| holds());
+        // The target may be right already, and a program that has only just been started does not handle signals.
+        run.until(|run| run.log().contains(" INFO ") && holds());
         run.stop();
     }
 

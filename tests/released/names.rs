@@ -38,6 +38,11 @@ fn listed_options(text: &str) -> BTreeMap<(String, &str), &str> {
     options
 }
 
+/// False for a default that is described in words.
+fn is_value(default: &str) -> bool {
+    default.starts_with('`') && default.ends_with('`') && default.matches('`').count() == 2
+}
+
 #[test]
 fn names_and_defaults_in_the_tables_of_7cd9b95_are_kept() {
     let manual = read_manual();
@@ -52,7 +57,7 @@ fn names_and_defaults_in_the_tables_of_7cd9b95_are_kept() {
             let missing = cells[0].split('`').skip(1).step_by(2).filter(|name| !manual.contains(&format!("`{name}`")));
             wrong.extend(missing.map(|name| format!("{page}: {name} is gone")));
             if let [name, _, default, _] = cells[..]
-                && default.starts_with('`')
+                && is_value(default)
                 && !current.iter().any(|row| row[0] == name && row.get(2) == Some(&default))
             {
                 wrong.push(format!("{page}: the default of {name} is no longer {default}"));
@@ -74,8 +79,7 @@ fn options_and_settings_keep_their_names_and_defaults() {
             let Some(found) = current.get(&option) else {
                 panic!("{option:?} is gone; a renamed option keeps its old name beside it");
             };
-            // other defaults are described in words
-            let is_value = default.starts_with('`') && default.ends_with('`') && default.matches('`').count() == 2;
+            let is_value = is_value(default);
             // a pattern, not a value: the publication of that name is still read by the slots that have no other
             let is_value = is_value && default != "`highwater_TABLE_OID`";
             // 0.3.0 and 0.4.0 disagree on it, and `auto` has of each what docs/operations/upgrading.md lists
@@ -106,7 +110,10 @@ fn merge_calls(calls: &str) -> Vec<String> {
     let mut merged: Vec<String> = Vec::new();
     for call in calls.lines() {
         let (command, flags) = call.split_at(call.find(" --").unwrap_or(call.len()));
+        // These are two names of one flag.
+        let unify = |text: &str| text.replace("--output", "--format");
         let can_take_flags = |other: &&mut String| {
+            let (flags, other) = (unify(flags), unify(other));
             let repeats_flag =
                 flags.split(' ').any(|flag| flag.starts_with("--") && other.split(' ').any(|word| word == flag));
             other.split(" --").next() == Some(command) && !repeats_flag

@@ -118,7 +118,7 @@ impl Program {
     #[track_caller]
     pub fn stop(mut self) {
         self.signal(Signal::SIGTERM);
-        assert!(self.wait().success());
+        assert!(self.wait().success(), "{}", self.log());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::source::server;
 use crate::support::postgres::sql;
-use crate::support::sources::{Program, folder_with, wait_for};
+use crate::support::sources::{Program, folder_with};
 use highwater::checkpoint::store::Store;
 use nix::sys::signal::Signal;
 use std::sync::mpsc::{TryRecvError, channel};
@@ -172,16 +172,15 @@ fn windows(url: &str, more: &str) -> tempfile::TempDir {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn no_row_of_a_snapshot_is_late_and_a_run_without_checkpoints_leaves_no_slot() {
+fn no_row_of_a_snapshot_is_late() {
     let url = database("windows", &format!("{EVENTS}; {FILL} ORDER BY n DESC"));
     let folder = windows(&url, "");
-    let mut run = Program::run(folder.path(), "--workers 2 --set inflight_bytes=65536", None);
+    let mut run =
+        Program::run(folder.path(), "--workers 2 --set inflight_bytes=65536 --set checkpoint_store=store", None);
     let full = || sql(&url, "SELECT count(*) FROM minutes WHERE events = 60");
     run.until(|_| full() == "199");
     sql(&url, "INSERT INTO events VALUES ('2020-01-02')");
     run.until(|_| full() == "200");
-    drop(run);
-    wait_for(|| (sql(&url, &format!("SELECT count(*) {SLOTS}")) == "0").then_some(()));
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn a_copy_from_the_latest_offset_loses_the_older_rows_that_are_deleted() {
         "CREATE TABLE t ({KEYED}) WITH ({options} = 't', 'scan.startup.mode' = 'latest-offset');
          CREATE TABLE copy ({KEYED}) WITH ({options} = 'copy'); INSERT INTO copy SELECT id, upper(v) FROM t;"
     ));
-    let mut run = Program::run(folder.path(), "--workers 2", None);
+    let mut run = Program::run(folder.path(), "--workers 2 --set checkpoint_store=store", None);
     let streams = "SELECT count(*) FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) \
         WHERE datname = current_database() AND r.state = 'streaming'";
     run.until(|_| sql(&url, streams) == "1");

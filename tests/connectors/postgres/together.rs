@@ -2,7 +2,7 @@
 
 use super::changes::database;
 use crate::support::postgres::sql;
-use crate::support::sources::{Program, folder_with};
+use crate::support::sources::{Program, folder_with, wait_for};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::fs;
@@ -240,8 +240,10 @@ fn a_run_without_checkpoints_has_one_slot_and_leaves_nothing() {
         "UPDATE a SET x = 1; DELETE FROM b WHERE id > 5; INSERT INTO c VALUES (0, 0); TRUNCATE c; INSERT INTO c VALUES (7, 7)",
     );
     run.until(|run| run.log().contains("\"sum\":157,"));
-    assert_eq!(sql(&url, "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"), "1");
+    let slots = || sql(&url, "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()");
+    assert_eq!(slots(), "1");
     run.stop();
+    wait_for(|| (slots() == "0").then_some(()));
     assert_eq!(sql(&url, "SELECT count(*) FROM pg_publication"), "0");
 }
 

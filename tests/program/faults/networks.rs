@@ -304,7 +304,7 @@ fn consumers_and_producers_go_on_after_metadata_without_brokers() {
     let job = Job::endless(&Input::new(&broker.address));
     let copy = |n: usize| {
         format!(
-            "CREATE TABLE t{n} (n BIGINT) WITH ('connector' = 'kafka', 'topic' = 't{n}', 'format' = 'json',
+            "CREATE TABLE t{n} (n BIGINT) WITH ('connector' = 'kafka', 'topic' = 't{n}', 'format' = 'json', 'delivery' = 'at-least-once',
                'properties.bootstrap.servers' = '{}', 'properties.topic.metadata.refresh.interval.ms' = '100');
              INSERT INTO t{n} SELECT n FROM numbers; INSERT INTO seen SELECT {n} FROM t{n};",
             proxy.address

@@ -115,8 +115,13 @@ fn each_rule_targets_an_existing_option() {
     let declared: Vec<NamedOption> = CONNECTORS.iter().flat_map(ConnectorSpec::declared).collect();
     for (name, target) in option_targets() {
         if let Some(property) = target.filter(|target| target.starts_with("properties.")) {
-            let options =
-                [("properties.bootstrap.servers", "b"), ("topic", "t"), ("format", "raw"), (property, "${env:X}")];
+            let options = [
+                ("properties.bootstrap.servers", "b"),
+                ("properties.security.protocol", "${env:PROTOCOL}"),
+                ("topic", "t"),
+                ("format", "raw"),
+                (property, "${env:X}"),
+            ];
             let table =
                 Table::of_records("t", Options::new(options.map(|(name, text)| (name.to_owned(), text.into()))));
             KafkaSink::new(&table).unwrap_or_else(|error| panic!("{name}: {error}"));

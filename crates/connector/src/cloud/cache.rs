@@ -87,7 +87,7 @@ impl<T, F: FnOnce(Option<T>) -> Result<Issued<T>> + Send + 'static> Fetch<T> for
 /// The credentials in `shared`, whose renewal is started if it is due.
 fn get<T: Clone + Send + 'static>(
     shared: &Shared<T>,
-    clock: impl Clock + Clone + Send + 'static,
+    clock: impl Clock + Clone + 'static,
     fetch: impl Fetch<T>,
 ) -> Result<Issued<T>> {
     let now = clock.wall();

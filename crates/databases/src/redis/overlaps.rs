@@ -37,7 +37,7 @@ impl Shape {
             }
             Shape::Time => {
                 text.iter().all(|byte| byte.is_ascii_digit() || b"+-:.TZ".contains(byte))
-                    && [b':', b'-', b'T', b'Z'].into_iter().all(|mark| count(text, mark) == count(known, mark))
+                    && b":-TZ".iter().all(|mark| count(text, *mark) == count(known, *mark))
             }
         }
     }
