@@ -95,7 +95,8 @@ fn partitions_to_read(topic: &str, connection: &Connection, search: &MarkerSearc
         let (low, high) =
             client.request(context, |consumer, wait| consumer.fetch_watermarks(topic, partition, wait))?;
         let tail = high - TAIL_OFFSETS;
-        let first = if search.wants_others || tail <= low { Offset::Beginning } else { Offset::Offset(tail) };
+        // A new consumer takes half a second to look up `Offset::Beginning`.
+        let first = Offset::Offset(if search.wants_others { low } else { tail.max(low) });
         if low < high {
             assignment.add_partition_offset(topic, partition, first).map_err(failed)?;
         }
