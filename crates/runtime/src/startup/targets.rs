@@ -88,7 +88,7 @@ fn written_from_other_store(marker: &FoundMarker, plan: &Plan, store: &Store) ->
     let pipeline = &marker.shard.pipeline;
     let (other, to_go_on) = match &marker.store {
         Some(location) if *pipeline == plan.settings.name && *location == store_root(store) => {
-            (format!("an earlier checkpoint store at {location}"), "restore that store")
+            (format!("an earlier checkpoint store at {location}, which is gone"), "restore that store")
         }
         _ => (
             describe_store(marker),
@@ -99,7 +99,7 @@ fn written_from_other_store(marker: &FoundMarker, plan: &Plan, store: &Store) ->
         "pipeline '{pipeline}' has written its target from {other}, and this start has no checkpoint, so it would write those rows again"
     ))
     .help(format!(
-        "to go on, {to_go_on}; to begin anew, empty the target; {HOW_TO_SHARE}; or pass --write-again, after which the target has the rows of both"
+        "to go on, {to_go_on}; to begin anew, empty the targets of all sinks, or delete them; {HOW_TO_SHARE}; or pass --write-again, after which the target has the rows of both"
     ))
 }
 
@@ -120,7 +120,7 @@ pub(super) fn refuse_abandoned_store(
         describe_store(&marker)
     ));
     let help = format!(
-        "run it there, or use its 'checkpoint_store' and 'pipeline.name'; to begin anew, empty the target and run `highwater state rm FILE --all`; {HOW_TO_SHARE}"
+        "run it there, or use its 'checkpoint_store' and 'pipeline.name'; to begin anew, remove that pipeline with its state, empty the targets and run `highwater state rm FILE --all`; {HOW_TO_SHARE}"
     );
     Err(error.help(help).within(format!("table \"{table}\"")))
 }
