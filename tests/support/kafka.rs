@@ -37,7 +37,9 @@ impl Kafka {
 
     /// A broker of the caller's own, to be killed, with further arguments for `kafka.sh start`.
     pub fn start_own(arguments: &[&str]) -> Kafka {
-        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(unique("kafka"));
+        // Two test programs can start in the same millisecond.
+        let name = unique(&format!("kafka-{}", std::process::id()));
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         let pid = std::process::id().to_string();
         let start = ["start", "--watch-pid", &pid, "--purge", "--timeout", "120"];
         let bootstrap = kafka_sh(&directory, &[start.as_slice(), arguments].concat());
