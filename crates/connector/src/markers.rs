@@ -8,7 +8,7 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Epoch;
 use std::collections::HashMap;
 
-/// Adds the way without markers to the advice of an `error` by which a target has refused them, as for lack of a right.
+/// Adds at-least-once delivery to the advice of `error`, if a target has refused to store markers, as for a missing privilege.
 pub fn offer_at_least_once(error: Error) -> Error {
     const OFFER: &str =
         "set 'delivery' = 'at-least-once', which needs no markers, and writes some rows twice after a crash";
@@ -34,13 +34,13 @@ pub struct FoundMarker {
 
 /// The argument of [`Staging::find_markers`](crate::Staging::find_markers). One search visits all sinks of a pipeline.
 pub struct MarkerSearch {
-    /// The first shard of the sink that is being asked.
+    /// The pipeline, incarnation and table of the sink whose target is being searched, as the name of its shard 0.
     pub own: ShardName,
     /// The names of the pipelines whose markers are wanted. The first is that of `own`.
     pub pipelines: Vec<String>,
     /// True if the markers of all other incarnations are wanted. Otherwise it is the newest of the incarnation of `own`.
     pub wants_others: bool,
-    /// The process.
+    /// The clock and the embedded broker's address, for connecting to the targets.
     pub context: Context,
     read_places: HashMap<String, Vec<FoundMarker>>,
 }

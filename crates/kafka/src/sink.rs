@@ -99,7 +99,7 @@ pub struct KafkaSink {
     group: OnceLock<(String, String)>,
     /// The pins of [`Names`].
     pins: Mutex<Pins>,
-    /// See [`Staging::name_store`].
+    /// The location of the checkpoint store, which the markers record.
     store: OnceLock<String>,
     shared_producer: Arc<SharedProducer>,
     histories: Histories,

@@ -11,6 +11,6 @@ pub(super) fn has_home(folder: &Path) -> bool {
     let listed = accounts.lines().filter_map(|account| account.split(':').nth(5)).map(PathBuf::from);
     let usual = HOME_PARENTS.into_iter().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
     let mut homes = std::env::home_dir().into_iter().chain(listed).chain(usual).filter(|home| home.is_absolute());
-    // The name counts as well as the place that it links to.
+    // A home may be a symbolic link, so both its path and its target are compared.
     homes.any(|home| home.starts_with(folder) || home.canonicalize().is_ok_and(|home| home.starts_with(folder)))
 }

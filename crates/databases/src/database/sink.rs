@@ -48,7 +48,7 @@ pub struct TableSink {
     group: String,
     /// The tables of its group, and its index among them.
     tables: OnceLock<(Arc<Tables>, usize)>,
-    /// See [`Staging::name_store`].
+    /// The location of the checkpoint store, which the markers record.
     store: OnceLock<String>,
     folded_keys: Option<FoldedKeys>,
 }

@@ -183,7 +183,7 @@ impl Security {
 
 fn read_tls(given: &Parameters) -> Result<Tls> {
     let mode = match given.mode.as_deref() {
-        // Anybody gets a certificate from the system's authorities, so only the name in it tells whose it is.
+        // Anyone can get a certificate from a public CA, so the host name has to be verified, too.
         None | Some("allow" | "prefer") if given.authorities.as_deref() == Some(SYSTEM) => Some(Mode::VerifyFull),
         // libpq's `allow` differs from `prefer` only in what it tries first
         None | Some("allow") => None,

@@ -75,7 +75,7 @@ impl Destination for RedisTable {
         Ok(Box::new(KeyWriter { client, replicas: self.replicas }))
     }
 
-    /// A string is replaced as a whole.
+    /// Only a hash has a field for each column. `SET` overwrites the whole row.
     fn keeps_omitted_columns(&self) -> bool {
         self.layout.format.is_none()
     }

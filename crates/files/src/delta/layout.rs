@@ -257,7 +257,7 @@ impl Declaration {
                 return Ok(None);
             }
             Err(Error::invalid(format!("column \"{}\" has a default, and is not declared", field.name()))
-                .help("declare it"))
+                .help("add it to the sink's columns and give it a value, because Highwater does not evaluate Delta's defaults"))
         };
         Columns::fit(self.table.columns.fields(), self.table.bind(former, &fields), &fields, &refuse_default)
     }

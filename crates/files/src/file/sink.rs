@@ -132,7 +132,7 @@ pub struct FileSink {
     is_at_least_once: bool,
     /// Set if the run goes on with a directory that is written at least once. Earlier releases left its parts without markers.
     pub(super) continues_unmarked: Arc<AtomicBool>,
-    /// See [`Staging::name_store`].
+    /// The location of the checkpoint store, which the markers record.
     store: OnceLock<String>,
 }
 

@@ -105,7 +105,7 @@ pub(super) fn warn_of_readers(state: &State, name: &Name, effects: &[OutputEffec
     warnings
 }
 
-/// An output of `old` that would end because `new` is another file. A file that was edited, moved or checked out again has none.
+/// A sink or view of `old` that would get no more rows if `new`, an unrelated file, replaced it. None if `new` is an edit or a copy of `old`.
 fn output_of_other_file<'a>(
     old: &Definition,
     before: &'a Footprint,
