@@ -29,7 +29,7 @@ pub fn pack(batch: &Batch) -> Result<Batch> {
         match packed(column)? {
             Some((original, column)) => {
                 let mut metadata = field.metadata().clone();
-                metadata.insert(ORIGINAL_TYPE_KEY.into(), original.into());
+                metadata.insert(ORIGINAL_TYPE_KEY, original);
                 let field = Field::new(field.name(), column.data_type().clone(), field.is_nullable());
                 fields.push(Arc::new(field.with_metadata(metadata)));
                 columns.push(column);
@@ -139,7 +139,7 @@ mod tests {
 
     fn check(column: ArrayRef, packed: &DataType) {
         let field = Field::new("c", column.data_type().clone(), true)
-            .with_metadata([("of".to_owned(), "the user's".to_owned())].into());
+            .with_metadata([("of".to_owned(), "the user's".to_owned())]);
         let schema = Arc::new(Schema::new(vec![field]));
         let batch = Batch::try_new(schema, vec![column]).unwrap();
         let small = pack(&batch).unwrap();
@@ -182,7 +182,7 @@ mod tests {
         let column: ArrayRef = Arc::new(Int64Array::from_iter_values(0..100));
         for original in [CONSTANT, "Utf8View", "BinaryView", "Int64", "UInt64", "something"] {
             let field = Field::new("c", DataType::Int64, false)
-                .with_metadata([(ORIGINAL_TYPE_KEY.to_owned(), original.to_owned())].into());
+                .with_metadata([(ORIGINAL_TYPE_KEY.to_owned(), original.to_owned())]);
             let batch = Batch::try_new(Arc::new(Schema::new(vec![field])), vec![Arc::clone(&column)]).unwrap();
             assert_eq!(unpack(&batch).unwrap_err().kind(), highwater_core::error::ErrorKind::Corrupt);
         }

@@ -25,10 +25,9 @@ pub const CERTIFICATE_FILE: &str = "cert.pem";
 /// The private key of that certificate.
 pub const KEY_FILE: &str = "key.pem";
 
-/// The rustls crypto provider, which is backed by ring.
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc-rs would add a large C library")]
+/// The rustls crypto provider, which object_store uses, too.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 /// The TLS identity of a machine.

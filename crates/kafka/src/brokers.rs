@@ -1,9 +1,10 @@
 //! The brokers that a client knows, and its recovery when it knows none.
 //!
-//! librdkafka 2.12 drops every broker that a metadata response does not list, the bootstrap addresses included, and a
-//! cluster whose brokers are all fenced lists none. It returns to the bootstrap addresses only at the moment when the
-//! last broker goes down, and misses that moment while a dropped broker is still being destroyed. The client then has
-//! no broker to contact, forever and without an error.
+//! librdkafka drops the bootstrap addresses once it has metadata, and every broker that a response does not list. A
+//! cluster whose brokers are all fenced lists none, and one that has moved is not at its old addresses. librdkafka can
+//! return to the bootstrap addresses by itself, but then it creates its brokers anew, without their backoff: a client
+//! whose logins are refused opens 19 connections a second, which is above the login rate of Amazon MSK. So that is
+//! turned off, and a client without brokers is given the addresses again.
 //!
 //! rdkafka has no call that adds addresses, so this file calls librdkafka itself.
 #![allow(unsafe_code)]

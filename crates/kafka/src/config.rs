@@ -329,6 +329,8 @@ impl Connection {
             .set("client.id", "highwater")
             .set("reconnect.backoff.max.ms", "1000")
             .set("log.connection.close", "false");
+        // librdkafka's own recovery forgets its backoff, so `ClientMonitor::rebootstrap` does that job
+        config.set("metadata.recovery.strategy", "none");
         // statistics show when a broker responds again: see `ClientMonitor`
         config.set("statistics.interval.ms", STATISTICS_INTERVAL.as_millis().to_string());
         for (name, value) in defaults {

@@ -43,4 +43,4 @@ pub use highwater_operator::construction as operators;
 pub use highwater_start::suspect::Suspect;
 pub use highwater_start::{StartFrom, StartOptions, checkpoint_to_restore};
 pub use run::{Environment, Running, Workers, start, start_follower, start_with};
-pub use source::reservations::{release_all, release_sources, retained_logs};
+pub use source::reservations::{release_all, retained_logs};

@@ -297,7 +297,7 @@ fn the_columns_of_other_programs_become_those_of_the_table() {
         let mut written = written.clone();
         if name == "f.avro" {
             // there a dictionary is an enum
-            let symbols = [("avro.enum.symbols".to_owned(), "[\"x\",\"y\"]".to_owned())].into();
+            let symbols = [("avro.enum.symbols", "[\"x\",\"y\"]")];
             let mut fields: Vec<Field> = written.schema().fields().iter().map(|field| Field::clone(field)).collect();
             fields[3].set_metadata(symbols);
             written = Batch::try_new(Arc::new(Schema::new(fields)), written.columns().to_vec()).unwrap();

@@ -131,7 +131,7 @@ fn read_text(file: &Path) -> Option<String> {
 /// True if `text` has the private key of one of `certificates`.
 fn has_key_of(text: &str, certificates: &[CertificateDer<'static>]) -> bool {
     let keys = PrivateKeyDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
-    keys.filter_map(|key| rustls::crypto::ring::sign::any_supported_type(&key).ok()).any(|key| {
+    keys.filter_map(|key| rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).ok()).any(|key| {
         certificates
             .iter()
             .any(|certificate| CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match().is_ok())

@@ -140,7 +140,7 @@ fn normalize_float(value: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow::array::{Float64Array, Int64Array, ListArray, StringArray, StringViewArray};
+    use arrow::array::{Float64Array, Int64Array, ListArray, StringArray, StringViewArray, StructArray};
     use arrow::datatypes::Int32Type;
     use std::sync::Arc;
 
@@ -156,6 +156,21 @@ mod tests {
         assert_eq!(hashes(&[words]), [14_270_394_014_325_247_290, 0x2d06800538d394c2, 1]);
         let numbers: ArrayRef = Arc::new(Int64Array::from(vec![7]));
         assert_eq!(hashes(&[numbers]), [xxh3_64_with_seed(&7_i64.to_le_bytes(), 0)]);
+    }
+
+    /// Arrow does not promise to keep its row encoding. If this fails after an upgrade, write the old encoding here.
+    #[test]
+    fn nested_keys_are_hashed_in_the_same_row_encoding_for_ever() {
+        let list: ArrayRef = Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>([Some([Some(7), None])]));
+        let seven = [2, 1, 0x80, 0, 0, 7, 0, 0, 0, 5];
+        let null = [2, 0, 0, 0, 0, 0, 0, 0, 0, 5];
+        let encoded_list = [&seven[..], &null, &[1]].concat();
+        assert_eq!(hashes(std::slice::from_ref(&list)), [xxh3_64_with_seed(&encoded_list, 0)]);
+
+        let word: ArrayRef = Arc::new(StringArray::from(vec!["ab"]));
+        let row = StructArray::try_from(vec![("word", word), ("list", list)]).unwrap();
+        let encoded_row = [&[1, 2, b'a', b'b', 0, 0, 0, 0, 0, 0, 2], &encoded_list[..]].concat();
+        assert_eq!(hashes(&[Arc::new(row)]), [xxh3_64_with_seed(&encoded_row, 0)]);
     }
 
     #[test]

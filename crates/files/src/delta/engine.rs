@@ -1,7 +1,7 @@
 //! Connects Delta's kernel to a [`Storage`].
 //!
-//! Delta Kernel uses another version of the object_store crate, so it gets an adapter. It sees every table at [`ROOT`], and
-//! nothing beside it: no path in a log leads to other files of the store.
+//! Through an adapter the kernel sees every table at [`ROOT`], and nothing beside it: no path in a log leads to other
+//! files of the store.
 
 use crate::storage::{Object, Storage, runtime};
 use async_trait::async_trait;
@@ -137,7 +137,7 @@ impl store::ObjectStore for Adapter {
             _ => storage.create(key, content),
         };
         match self.request(path, put).await? {
-            true => Ok(store::PutResult { e_tag: None, version: None }),
+            true => Ok(store::PutResult { e_tag: None, version: None, extensions: Default::default() }),
             false => Err(store::Error::AlreadyExists { path: path.to_string(), source: "it exists".into() }),
         }
     }
@@ -172,6 +172,7 @@ impl store::ObjectStore for Adapter {
             range: start..start + bytes.len() as u64,
             payload: store::GetResultPayload::Stream(stream::iter([Ok(bytes)]).boxed()),
             attributes: store::Attributes::new(),
+            extensions: Default::default(),
         })
     }
 

@@ -6,7 +6,7 @@ use crate::lake::columns::entry_fields;
 use crate::lake::evolution::{SchemaEditor, cannot_remove};
 use crate::lake::fields::{PHYSICAL_NAME, children, with_children};
 use crate::lake::parse_flag;
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Metadata, Schema, SchemaRef};
 use delta_kernel::Snapshot;
 use delta_kernel::engine::arrow_conversion::TryFromKernel;
 use delta_kernel::schema::StructType;
@@ -282,7 +282,7 @@ pub(super) fn physical_schema(fields: &[FieldRef]) -> SchemaRef {
         let id = field.metadata().get(COLUMN_ID).map(|id| (PARQUET_FIELD_ID_META_KEY.to_owned(), id.clone()));
         with_children(field, children(field).iter().map(physical).collect())
             .with_name(field.metadata().get(PHYSICAL_NAME).unwrap_or(field.name()))
-            .with_metadata(id.into_iter().collect())
+            .with_metadata(Metadata::from_iter(id))
     }
     Arc::new(Schema::new(fields.iter().map(physical).collect::<Fields>()))
 }

@@ -50,7 +50,7 @@ fn with_mapped_id(field: &arrow_types::Field, name: &str, mapping: &[MappedField
         other => other.clone(),
     };
     let id = mapped.field_id.map(|id| (PARQUET_FIELD_ID_META_KEY.to_owned(), id.to_string()));
-    field.clone().with_data_type(data_type).with_metadata(id.into_iter().collect())
+    field.clone().with_data_type(data_type).with_metadata(arrow_types::Metadata::from_iter(id))
 }
 
 /// Reads the files of one version of a table.

@@ -122,7 +122,7 @@ fn arrow_field(id: i32, name: &str, kind: &Type, required: bool) -> Result<arrow
 }
 
 fn with_id(field: arrow_types::Field, id: i32) -> arrow_types::Field {
-    field.with_metadata([(PARQUET_FIELD_ID_META_KEY.to_owned(), id.to_string())].into())
+    field.with_metadata([(PARQUET_FIELD_ID_META_KEY.to_owned(), id.to_string())])
 }
 
 fn with_fixed_lengths(field: &arrow_types::Field, kind: &Type) -> arrow_types::Field {

@@ -71,7 +71,7 @@ pub(super) fn columns(options: &Options, context: &Context) -> Result<SchemaRef>
         schema.identifier_field_ids.iter().map(|id| Some(schema.field(*id)?.name.as_str())).collect();
     let key = (highwater_connector::catalog::SAMPLED_KEY.to_owned(), key.unwrap_or_default().join("\n"));
     let fields: Fields = schema.fields.iter().filter_map(supported).collect();
-    Ok(Arc::new(arrow_types::Schema::new_with_metadata(fields, [key].into())))
+    Ok(Arc::new(arrow_types::Schema::new_with_metadata(fields, [key])))
 }
 
 struct IcebergSource {

@@ -45,7 +45,7 @@ impl ObjectFunction {
                 return plan_err!("{} has the field '{name}' twice: leave one out", self.name());
             }
             let field = Field::new(name.to_lowercase(), value.data_type().clone(), true);
-            fields.push(field.with_metadata([(ATTRIBUTE.to_owned(), name.to_owned())].into()));
+            fields.push(field.with_metadata([(ATTRIBUTE.to_owned(), name.to_owned())]));
         }
         Ok(fields)
     }

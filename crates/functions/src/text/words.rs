@@ -265,7 +265,7 @@ fn views_into(texts: &StringArray, views: Vec<u128>) -> StringViewArray {
     // Checking each word again would cost as much as finding it.
     // SAFETY: every view is a piece of the text's buffer, with its length, its first bytes and, if it is long, buffer 0 and its offset.
     // A piece of UTF-8 between two ASCII bytes, or between one and an end of the text, is UTF-8.
-    unsafe { StringViewArray::new_unchecked(ScalarBuffer::from(views), vec![texts.values().clone()], None) }
+    unsafe { StringViewArray::new_unchecked(ScalarBuffer::from(views), [texts.values().clone()].into(), None) }
 }
 
 fn offsets(ends: Vec<i32>) -> OffsetBuffer<i32> {

@@ -123,17 +123,19 @@ impl Scope<'_> {
             }
             Syntax::Like { negated, any: false, expr, pattern, escape_char }
             | Syntax::ILike { negated, any: false, expr, pattern, escape_char } => {
-                (self.like(expr, pattern, escape_char.as_ref(), matches!(whole, Syntax::ILike { .. }))?, *negated)
+                (self.like(expr, pattern, escape_char.as_deref(), matches!(whole, Syntax::ILike { .. }))?, *negated)
             }
             _ => return Err(unsupported("this kind of expression")),
         };
         Ok(test.negated_if(negated))
     }
 
-    fn like(&self, text: &Syntax, pattern: &Syntax, escape: Option<&ValueWithSpan>, ignore_case: bool) -> Result<Expr> {
-        let escape = match escape.map(|escape| &escape.value) {
+    fn like(&self, text: &Syntax, pattern: &Syntax, escape: Option<&Syntax>, ignore_case: bool) -> Result<Expr> {
+        let escape = match escape {
             None => Some('\\'),
-            Some(ast::Value::SingleQuotedString(escape)) => escape.chars().next(),
+            Some(Syntax::Value(ValueWithSpan { value: ast::Value::SingleQuotedString(escape), .. })) => {
+                escape.chars().next()
+            }
             Some(_) => return Err(unsupported("ESCAPE without a literal")),
         };
         let sides = vec![self.typed(text, Type::TEXT)?, self.typed(pattern, Type::TEXT)?];

@@ -141,7 +141,7 @@ impl Scope<'_> {
 
     fn order_by(&self, order: &[OrderByExpr], outputs: &[Output]) -> Result<Vec<SortKey>> {
         let key = |OrderByExpr { expr, options, .. }: &OrderByExpr| {
-            let descending = options.asc == Some(false);
+            let descending = options.sort == Some(ast::OrderBySort::Desc);
             Ok(SortKey {
                 expr: self.output_or_expr(expr, outputs)?,
                 descending,

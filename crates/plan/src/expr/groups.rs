@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayData, ArrayRef, AsArray, LargeBinaryArray, make_a
 use arrow::buffer::Buffer;
 use arrow::datatypes::{DataType, LargeUtf8Type, SchemaRef, Utf8Type};
 use byte_keys::ByteKeys;
-use datafusion_common::utils::normalize_float_zero;
+use datafusion_common::float_semantics::normalize_floats;
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{BATCH_ROWS, bits_of, from_arrow, is_64_bit, with_types};
 use highwater_core::error::{Error, Result};
@@ -102,8 +102,11 @@ impl Groups {
                 }
             }
             Keys::Rows(keys, coder) => {
-                // SQL groups -0.0 with 0.0
-                let columns: Vec<ArrayRef> = with_types(columns, schema)?.iter().map(normalize_float_zero).collect();
+                // SQL groups -0.0 with 0.0. Inside a nested key they stay apart, because they may have different owners.
+                let mut columns = with_types(columns, schema)?;
+                for column in columns.iter_mut().filter(|column| column.data_type().is_floating()) {
+                    *column = normalize_floats(column);
+                }
                 for (slices, numbers) in in_batches(&columns, numbers) {
                     keys.look_up(&coder.encode_to_column(&slices)?, index, numbers, missing);
                 }

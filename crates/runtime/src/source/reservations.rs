@@ -140,11 +140,6 @@ fn is_among(reserved: &Reserved, others: &[Reserved]) -> bool {
     others.iter().any(|other| is_same(&other.reservation, &reserved.reservation))
 }
 
-/// As [`release_all`], with the releasers of the plan's sources alone.
-pub fn release_sources(plan: &Plan, store: &Store) -> Result<Vec<String>> {
-    release_all(plan, store, &[])
-}
-
 /// Removes the reservations of the stopped pipeline in `store`, which cannot resume from its checkpoints afterwards. Returns
 /// descriptions of what was removed. It may be repeated.
 ///

@@ -3,7 +3,7 @@
 use super::tree::{Fold, Tree, TreeOptions};
 use crate::process::budget::Budget;
 use arrow::datatypes::SchemaRef;
-use arrow::ipc::convert::{IpcSchemaEncoder, fb_to_schema};
+use arrow::ipc::convert::{IpcSchemaEncoder, try_fb_to_schema};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use highwater_checkpoint::spilled::SpilledTable;
 use highwater_checkpoint::sstable::SsTable;
@@ -35,10 +35,8 @@ impl Header {
 
     /// The header of a table in a manifest.
     pub fn parse(stored: &SpilledTable) -> Result<Self> {
-        let parse =
-            || Some(fb_to_schema(arrow::ipc::root_as_schema(&BASE64_STANDARD.decode(&stored.schema).ok()?).ok()?));
-        // Arrow panics at types that it does not know
-        let schema = catch_unwind(parse).ok().flatten();
+        let bytes = BASE64_STANDARD.decode(&stored.schema).ok();
+        let schema = bytes.and_then(|bytes| try_fb_to_schema(arrow::ipc::root_as_schema(&bytes).ok()?).ok());
         let schema =
             schema.ok_or_else(|| Error::corrupt(format!("the columns of table \"{}\" cannot be read", stored.name)))?;
         Ok(Header { name: stored.name.clone(), schema: Arc::new(schema), keys: stored.keys.clone() })

@@ -171,7 +171,7 @@ impl Catalog {
         options.sql_parser.parse_float_as_decimal = true;
         // a scalar subquery becomes a join
         options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
-        options.execution.time_zone = Some("+00:00".into());
+        options.execution.time_zone = "+00:00".parse().ok();
         let mut catalog = Catalog {
             tables: BTreeMap::new(),
             views: BTreeMap::new(),
@@ -325,7 +325,7 @@ impl Catalog {
 
     /// Sets the [local time zone](super::time::time_zone), by a name that Arrow knows.
     pub fn set_time_zone(&mut self, zone: String) {
-        self.options.execution.time_zone = Some(zone);
+        self.options.execution.time_zone = Some(zone.parse().expect("Arrow knows the zone"));
     }
 
     /// Adds the functions and operators of the embedding program. A function replaces any with its name.

@@ -8,3 +8,4 @@ mod over_time;
 pub(super) mod rank;
 mod sliding;
 mod window_constants;
+mod window_expr;

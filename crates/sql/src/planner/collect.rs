@@ -9,7 +9,7 @@ use super::stream::{Place, ProjectBuilder, Role, Stream, called};
 use super::{Planner, unaliased};
 use crate::names::values::compile::{compile, compile_call};
 use crate::text::settings::Dialect;
-use arrow::datatypes::{DataType, FieldRef, Fields, Schema};
+use arrow::datatypes::{DataType, FieldRef, Fields, Metadata, Schema};
 use datafusion_common::{Column, DFSchema, TableReference};
 use datafusion_expr::expr::AggregateFunction;
 use datafusion_expr::logical_plan::{Aggregate, FetchType, RecursiveQuery, TableScan};
@@ -373,7 +373,7 @@ impl Planner<'_> {
         let numbered = raw.fields().iter().enumerate();
         let numbered: Vec<(Option<TableReference>, FieldRef)> =
             numbered.map(|(n, field)| (None, Arc::new(field.as_ref().clone().with_name(format!("c{n}"))))).collect();
-        let numbered = DFSchema::new_with_metadata(numbered, Default::default()).map_err(from_datafusion)?;
+        let numbered = DFSchema::new_with_metadata(numbered, Metadata::new()).map_err(from_datafusion)?;
         let mut builder = ProjectBuilder::default();
         let width = aggregation.keys.len();
         for key in 0..width {

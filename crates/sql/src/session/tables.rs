@@ -13,7 +13,7 @@ use crate::text::create_table::{ColumnKind, CreateTable, WatermarkText};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
 use crate::text::types::{assignable, is_event_time};
-use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
+use arrow::datatypes::{DataType, Field, FieldRef, Metadata, Schema, SchemaRef, TimeUnit};
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::Transformed;
 use datafusion_expr::planner::ContextProvider;
@@ -328,7 +328,7 @@ impl Session<'_> {
         at: Location,
     ) -> Result<(Expr, FieldRef)> {
         let schema =
-            DFSchema::from_unqualified_fields(fields.to_vec().into(), Default::default()).map_err(from_datafusion)?;
+            DFSchema::from_unqualified_fields(fields.to_vec().into(), Metadata::new()).map_err(from_datafusion)?;
         let mut value = value.clone();
         clock::replace_clock_calls(&mut value, self.catalog.rules);
         let value = self.value_of_table(table, name, &value, &schema, at)?;

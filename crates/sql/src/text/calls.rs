@@ -65,7 +65,7 @@ pub(crate) fn has_call(expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
 }
 
 pub(crate) fn cast(value: Expr, data_type: DataType) -> Expr {
-    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, format: None }
 }
 
 pub(crate) fn string(text: String, span: Span) -> Expr {

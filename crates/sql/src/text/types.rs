@@ -60,7 +60,7 @@ pub(crate) fn arrow_type(sql: &SqlType) -> Result<DataType, Error> {
         S::Array(ArrayElemTypeDef::AngleBracket(element) | ArrayElemTypeDef::SquareBracket(element, None)) => {
             DataType::new_list(arrow_type(element)?, true)
         }
-        S::Map(key, value) => {
+        S::Map(key, value, _) => {
             let entry = Fields::from(vec![
                 Field::new("key", arrow_type(key)?, false),
                 Field::new("value", arrow_type(value)?, true),
@@ -125,7 +125,7 @@ pub(crate) fn declared(name: &str, sql: &SqlType) -> DeclaredField {
         S::Array(ArrayElemTypeDef::AngleBracket(element) | ArrayElemTypeDef::SquareBracket(element, _)) => {
             vec![declared("item", element)]
         }
-        S::Map(key, value) => vec![declared("key", key), declared("value", value)],
+        S::Map(key, value, _) => vec![declared("key", key), declared("value", value)],
         S::Struct(fields, _) => {
             let name = |position: usize, name: &Option<Ident>| {
                 name.as_ref().map_or_else(|| format!("f{position}"), |name| name.value.clone())

@@ -71,7 +71,7 @@ impl ViewKeys {
         let buffers: Vec<Buffer> = self.buffers.into_iter().map(Buffer::from_vec).collect();
         // SAFETY: each view is the empty string's, an inline one of a valid column, or one that `copy` has pointed at a copy of
         // its bytes in these buffers. `nulls` has a bit for each.
-        let column = unsafe { StringViewArray::new_unchecked(self.views.into(), buffers, nulls) };
+        let column = unsafe { StringViewArray::new_unchecked(self.views.into(), buffers.into(), nulls) };
         debug_assert!(column.to_data().validate_full().is_ok());
         column
     }

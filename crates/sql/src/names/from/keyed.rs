@@ -151,7 +151,7 @@ impl RelationPlanner for KeyedPlanner {
             ));
         }
         let sort = |by: &ast::OrderByExpr| {
-            let is_ascending = by.options.asc.unwrap_or(true);
+            let is_ascending = by.options.sort != Some(ast::OrderBySort::Desc);
             Ok(Expr::Column(column(&by.expr)?).sort(is_ascending, by.options.nulls_first.unwrap_or(!is_ascending)))
         };
         let sorts = order.iter().map(sort).collect::<Result<Vec<_>>>()?;

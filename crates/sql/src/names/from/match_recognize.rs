@@ -6,7 +6,7 @@ use super::match_rows::MatchRows;
 use super::windows::interval_micros;
 use crate::names::errors::at;
 use crate::text::tokens::WITHIN;
-use arrow::datatypes::{Field, FieldRef};
+use arrow::datatypes::{Field, FieldRef, Metadata};
 use datafusion_common::config::ConfigOptions;
 use datafusion_common::{Column, DFSchema, Result, TableReference};
 use datafusion_expr::logical_plan::{Extension, LogicalPlan, LogicalPlanBuilder};
@@ -122,7 +122,7 @@ impl RelationPlanner for MatchRecognize {
             let data_type = value.get_type(&measures.schema)?;
             fields.push((None, Arc::new(Field::new(name, data_type, true))));
         }
-        let schema = Arc::new(DFSchema::new_with_metadata(fields, Default::default())?);
+        let schema = Arc::new(DFSchema::new_with_metadata(fields, Metadata::new())?);
         let node = MatchRows { input: Arc::new(input), spec: Arc::new(spec), schema };
         let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))

@@ -55,7 +55,7 @@ pub(crate) fn parse(name: &str) -> Result<String, Error> {
 
 /// The local time zone; None for UTC, which needs no conversions.
 pub(crate) fn of(options: &ConfigOptions) -> Option<Tz> {
-    options.execution.time_zone.as_deref().filter(|zone| *zone != UTC)?.parse().ok()
+    options.execution.time_zone.as_ref().map(|zone| zone.as_str()).filter(|zone| *zone != UTC)?.parse().ok()
 }
 
 /// True if the windows of `assign` go by local time: there is a zone, and they are over instants.

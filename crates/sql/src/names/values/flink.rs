@@ -239,8 +239,8 @@ pub(crate) fn rewritten(expr: Expr, precisions: &Precisions, span: Span) -> Expr
             }
         }
         // a time of day has whole seconds, unless its type has a precision
-        Expr::Cast { kind, expr, data_type: DataType::Time(None, zone), array, format } => {
-            Expr::Cast { kind, expr, data_type: DataType::Time(Some(0), zone), array, format }
+        Expr::Cast { kind, expr, data_type: DataType::Time(None, zone), format } => {
+            Expr::Cast { kind, expr, data_type: DataType::Time(Some(0), zone), format }
         }
         // an element beyond the end of a list is NULL, and so is that of a key that a map does not have
         Expr::CompoundFieldAccess { root, access_chain }
@@ -266,7 +266,7 @@ pub(crate) fn without_default_escape(mut expr: Expr, span: Span) -> Expr {
     if let Expr::Like { pattern, escape_char: escape @ None, .. } = &mut expr
         && !matches!(pattern.as_ref(), Expr::Value(constant) if !constant.to_string().contains('\\'))
     {
-        *escape = Some(Value::SingleQuotedString(String::new()).with_span(span));
+        *escape = Some(Box::new(Expr::Value(Value::SingleQuotedString(String::new()).with_span(span))));
     }
     expr
 }

@@ -5,7 +5,7 @@
 
 use super::postgres::string_of;
 use crate::text::configuration::is_utc;
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, FieldRef, Metadata};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, ExprSchema, ScalarValue};
 use datafusion_expr::expr::ScalarFunction;
@@ -146,7 +146,7 @@ pub(crate) struct Row<'a> {
 impl Row<'_> {
     fn add(&mut self, schema: &DFSchema, others: Vec<DataType>) {
         let fields = schema.iter().zip(&others).map(|((table, field), other)| (table.cloned(), retype(field, other)));
-        let retyped = DFSchema::new_with_metadata(fields.collect(), Default::default());
+        let retyped = DFSchema::new_with_metadata(fields.collect(), Metadata::new());
         self.other.merge(retyped.as_ref().unwrap_or(schema));
         self.own.merge(schema);
         self.columns.push(others);

@@ -10,7 +10,7 @@ use super::array_queries::aggregate_arrays;
 use super::compile::compile;
 use crate::names::errors::to_datafusion;
 use crate::text::lambdas::PARAMETER_MARK;
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Metadata};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, Result, TableReference, plan_err};
 use datafusion_expr::logical_plan::LogicalPlan;
@@ -116,8 +116,7 @@ impl<'a> Builder<'a> {
     /// Gives the columns after the last stage their `names` and `types`.
     fn set_columns(&mut self, names: Vec<Column>, types: Vec<DataType>) -> Result<()> {
         let field = |(name, of): (Column, DataType)| (name.relation, Arc::new(Field::new(name.name, of, true)));
-        self.columns =
-            DFSchema::new_with_metadata(names.into_iter().zip(types).map(field).collect(), Default::default())?;
+        self.columns = DFSchema::new_with_metadata(names.into_iter().zip(types).map(field).collect(), Metadata::new())?;
         Ok(())
     }
 
@@ -178,7 +177,7 @@ impl<'a> Builder<'a> {
             }
             Ok(Transformed::yes(Expr::Column(Column::new(table, name))))
         })?;
-        let schema = DFSchema::new_with_metadata(fields, Default::default())?;
+        let schema = DFSchema::new_with_metadata(fields, Metadata::new())?;
         let finish = |value: Expr| (self.rules.finish)(value, &schema).map(Transformed::yes);
         let expr = match (self.rules.coerce)(expr.data, &schema)? {
             call @ Expr::AggregateFunction(_) => call.map_children(finish)?.data,

@@ -6,7 +6,7 @@ use crate::planner::state::Context;
 use crate::planner::stream::{Place, PositionOf, Role, Stream};
 use crate::planner::{Planner, unaliased};
 use crate::queries::arrival::{ORDERED, has_no_order, with_order};
-use arrow::datatypes::{Field, Fields};
+use arrow::datatypes::{Field, Fields, Metadata};
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::expr::{AggregateFunction, NullTreatment};
 use datafusion_expr::logical_plan::{Aggregate, EmptyRelation, LogicalPlan};
@@ -73,7 +73,7 @@ impl Planner<'_> {
         let position =
             if is_distinct || self.query.context.keeps_first_rows_of.is_some() { min(position) } else { max(position) };
         let calls = ordered.aggr_expr.into_iter().chain([position]).collect();
-        let last = DFSchema::from_unqualified_fields(vec![Position::field()].into(), Default::default());
+        let last = DFSchema::from_unqualified_fields(vec![Position::field()].into(), Metadata::new());
         let last = last.and_then(|last| aggregate.schema.join(&last));
         let extended = last.and_then(|schema| {
             Aggregate::try_new_with_schema(ordered.input, ordered.group_expr, calls, Arc::new(schema))
@@ -128,7 +128,7 @@ impl Planner<'_> {
         let field = |(n, row): (usize, &usize)| Field::clone(stream.rows.field(*row)).with_name(format!("arrival {n}"));
         let added: Fields = order.iter().enumerate().map(field).collect();
         let order: Vec<Logical> = added.iter().map(|field| Logical::Column(Column::from_name(field.name()))).collect();
-        let schema = DFSchema::from_unqualified_fields(added, Default::default());
+        let schema = DFSchema::from_unqualified_fields(added, Metadata::new());
         let schema = schema.and_then(|added| aggregate.input.schema().join(&added)).map_err(from_datafusion)?;
         let mut calls = aggregate.aggr_expr.clone();
         if self.follows_flink() {

@@ -2,6 +2,7 @@
 
 use super::frames::incremental;
 use super::sliding::{is_inexact, sliding_function, sum_or_null};
+use super::window_expr::CompiledCall;
 use crate::names::values::compile::compile;
 use crate::planner::order::positions::Ties;
 use crate::planner::stream::{Place, Stream};
@@ -13,7 +14,6 @@ use datafusion_expr::expr::{NullTreatment, Sort, WindowFunction};
 use datafusion_expr::logical_plan::{FetchType, Limit, LogicalPlan, SkipType, Window};
 use datafusion_expr::{Expr as Logical, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition};
 use datafusion_physical_expr::PhysicalSortExpr;
-use datafusion_physical_plan::windows::create_window_expr;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{FrameCall, OverCall, from_datafusion};
 use highwater_plan::{EarliestStep, Emit, ExpressionErrors, Old, ReduceStep, Reduction, Rules, SortColumn};
@@ -350,19 +350,15 @@ fn compile_over(
     } else {
         sliding_function(call, &arguments, rows, rules)
     };
-    let function = create_window_expr(
-        &function.map_err(from_datafusion)?,
-        text.clone(),
-        &arguments,
-        &[],
-        &sorts,
-        Arc::new(frame),
-        Arc::clone(rows),
-        ignore_nulls,
-        params.distinct,
-        filter.as_ref().map(|filter| filter.as_filter()),
-    )
-    .map_err(from_datafusion)?;
+    let compiled = CompiledCall {
+        text: &text,
+        rows,
+        arguments,
+        filter: filter.as_ref().map(|filter| filter.as_filter()),
+        order: sorts,
+        frame,
+    };
+    let function = function.and_then(|function| compiled.evaluator(function, params)).map_err(from_datafusion)?;
     let compiled = OverCall::new(function, &text).with_arguments(args.clone(), filter.clone());
     let is_inexact = is_inexact(call, compiled.field()?.data_type(), bound);
     let compiled = compiled.with_inexact(is_inexact).with_name(call.fun.name(), params.distinct, ignore_nulls);

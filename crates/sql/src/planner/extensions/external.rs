@@ -8,7 +8,7 @@ use crate::planner::order::positions::Ties;
 use crate::planner::stream::{Bound, Place, ProjectBuilder, Role, Stream};
 use crate::planner::windows::assign_windows;
 use crate::queries::external_calls::{Call, Calls};
-use arrow::datatypes::{Field, Fields, Schema};
+use arrow::datatypes::{Field, Fields, Metadata, Schema};
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{Expr as Logical, ExprSchemable, lit, when};
@@ -100,7 +100,7 @@ impl Planner<'_> {
         builder.fields[row] = Arc::clone(&field);
         builder.apply(stream);
         stream.columns.push(Place::Row(row));
-        let added = DFSchema::from_unqualified_fields([field].into(), Default::default());
+        let added = DFSchema::from_unqualified_fields([field].into(), Metadata::new());
         added.and_then(|added| schema.join(&added)).map_err(from_datafusion)
     }
 

@@ -13,7 +13,7 @@ use crate::planner::windows::assign_windows;
 use crate::planner::{Needs, Planner, bare, collect_needs};
 use crate::queries::multiset::{Multiset, SetOperation};
 use crate::text::settings::Dialect;
-use arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use arrow::datatypes::{DataType, Field, FieldRef, Metadata, Schema};
 use datafusion_common::{Column, DFSchema, JoinConstraint, JoinType, NullEquality, ScalarValue, TableReference};
 use datafusion_expr::Expr as Logical;
 use datafusion_expr::logical_plan::{Join, LogicalPlan};
@@ -559,7 +559,7 @@ pub(in crate::planner) fn condition(
             }
         }
     }
-    let schema = DFSchema::new_with_metadata(fields, Default::default()).map_err(from_datafusion)?;
+    let schema = DFSchema::new_with_metadata(fields, Metadata::new()).map_err(from_datafusion)?;
     let name = |(index, field): (usize, &FieldRef)| {
         let twice = schema.fields().iter().filter(|other| other.name() == field.name()).count() > 1;
         let side = if reads[index].0 == 0 { "left" } else { "right" };

@@ -10,7 +10,7 @@ use crate::planner::Planner;
 use crate::planner::analytic::over::each_once;
 use crate::planner::requirements::Requirement;
 use crate::planner::stream::{ProjectBuilder, Role, Stream};
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Metadata, Schema};
 use datafusion_common::{DFSchema, JoinType};
 use datafusion_expr::logical_plan::builder::build_join_schema;
 use datafusion_expr::logical_plan::{LogicalPlan, UserDefinedLogicalNodeCore};
@@ -165,7 +165,7 @@ impl Planner<'_> {
     ) -> Result<()> {
         let both = build_join_schema(plans[0].schema(), plans[1].schema(), &JoinType::Left).map_err(from_datafusion)?;
         let with_column = |field: Field| {
-            let added = DFSchema::from_unqualified_fields(vec![field].into(), Default::default());
+            let added = DFSchema::from_unqualified_fields(vec![field].into(), Metadata::new());
             added.and_then(|added| both.join(&added)).map_err(from_datafusion)
         };
         let time = stream.row_places().pop().ok_or_else(|| Error::internal("a version has no time"))?;

@@ -9,7 +9,7 @@ use crate::planner::Planner;
 use crate::planner::stream::{Bound, Place, Role, Stream};
 use crate::planner::windows::assign_windows;
 use crate::text::types::timestamp_ltz_type;
-use arrow::datatypes::{Field, Fields, Schema};
+use arrow::datatypes::{Field, Fields, Metadata, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::{Expr as Logical, ExprSchemable, LogicalPlan};
@@ -139,7 +139,7 @@ impl Planner<'_> {
         stream.base = self.step(name, action, vec![input], Arc::clone(&stream.rows), stream.emit);
         stream.roles.push(role);
         stream.columns.push(Place::Row(width));
-        DFSchema::from_unqualified_fields(stream.rows.fields()[width..].into(), Default::default())
+        DFSchema::from_unqualified_fields(stream.rows.fields()[width..].into(), Metadata::new())
             .map_err(from_datafusion)
     }
 }

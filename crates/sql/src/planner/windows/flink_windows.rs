@@ -9,7 +9,7 @@ use crate::names::values::compile::compile;
 use crate::planner::Planner;
 use crate::planner::stream::{Bound, Pending, Place, ProjectBuilder, Role, Stream, called};
 use crate::text::settings::Dialect;
-use arrow::datatypes::{FieldRef, IntervalMonthDayNano};
+use arrow::datatypes::{FieldRef, IntervalMonthDayNano, Metadata};
 use datafusion_common::{Column, DFSchema, ScalarValue};
 use datafusion_expr::{Expr as Logical, lit};
 use highwater_core::error::Result;
@@ -161,6 +161,6 @@ pub(super) fn compile_column(stream: &Stream, row: usize, value: impl FnOnce(Log
     // names need not be distinct
     let numbered = |(n, field): (usize, &FieldRef)| (None, Arc::new(field.as_ref().clone().with_name(format!("c{n}"))));
     let fields = stream.rows.fields().iter().enumerate().map(numbered).collect();
-    let numbered = DFSchema::new_with_metadata(fields, Default::default()).map_err(from_datafusion)?;
+    let numbered = DFSchema::new_with_metadata(fields, Metadata::new()).map_err(from_datafusion)?;
     compile(&value(Logical::Column(Column::from_name(format!("c{row}")))), &numbered, &stream.rows)
 }

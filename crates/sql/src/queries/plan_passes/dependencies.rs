@@ -5,7 +5,8 @@
 
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{
-    DFSchemaRef, Dependency, FunctionalDependence, FunctionalDependencies, Result, get_target_functional_dependencies,
+    DFSchemaRef, Dependency, FunctionalDependence, FunctionalDependencies, NullEquality, Result,
+    get_target_functional_dependencies,
 };
 use datafusion_expr::logical_plan::{Aggregate, LogicalPlan, Unnest};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
@@ -94,19 +95,21 @@ pub(super) fn correct_dependencies(plan: LogicalPlan) -> Result<Transformed<Logi
 /// The true dependencies of `aggregate`, if its schema has a key that does not determine all of its GROUP BY.
 fn of_aggregate(Aggregate { group_expr, input, schema, .. }: &Aggregate) -> Option<Vec<FunctionalDependence>> {
     let keys = || 0..group_expr.len();
-    let narrow = |FunctionalDependence { source_indices: source, nullable, .. }: &FunctionalDependence| {
-        let names: Vec<String> =
-            source.iter().filter_map(|key| group_expr.get(*key)).map(|key| key.schema_name().to_string()).collect();
-        let determined = get_target_functional_dependencies(input.schema(), &names).unwrap_or_default();
+    let input_index = |key: &usize| input.schema().maybe_index_of_column(group_expr.get(*key)?.try_as_col()?);
+    let narrow = |dependency: &FunctionalDependence| {
+        let source = &dependency.source_indices;
+        let inputs: Vec<Option<usize>> = source.iter().map(input_index).collect();
+        let determined = get_target_functional_dependencies(input.schema(), &inputs).unwrap_or_default();
         let is_determined =
             |column| input.schema().maybe_index_of_column(column).is_some_and(|index| determined.contains(&index));
         let targets =
             keys().filter(|key| source.contains(key) || group_expr[*key].column_refs().into_iter().all(is_determined));
-        FunctionalDependence::new(source.clone(), targets.collect(), *nullable)
+        with_targets(dependency, targets.collect())
     };
     let narrowed: Vec<FunctionalDependence> = schema.functional_dependencies().iter().map(narrow).collect();
     let is_partial = |dependency: &FunctionalDependence| dependency.target_indices.len() < group_expr.len();
-    let whole = FunctionalDependence::new(keys().collect(), (0..schema.fields().len()).collect(), true);
+    let whole = FunctionalDependence::new(keys().collect(), (0..schema.fields().len()).collect(), true)
+        .with_null_equality(NullEquality::NullEqualsNull);
     let partial: Vec<FunctionalDependence> = narrowed.into_iter().filter(is_partial).collect();
     (!partial.is_empty()).then(|| [partial, vec![whole.with_mode(Dependency::Single)]].concat())
 }
@@ -114,11 +117,16 @@ fn of_aggregate(Aggregate { group_expr, input, schema, .. }: &Aggregate) -> Opti
 /// The dependencies among the columns that `unnest` leaves as they are. None of them is unique.
 fn of_unnest(Unnest { input, schema, .. }: &Unnest) -> Vec<FunctionalDependence> {
     let is_kept = |index: &usize| schema.fields().get(*index) == input.schema().fields().get(*index);
-    let narrow = |FunctionalDependence { source_indices: source, target_indices: targets, nullable, .. }: &FunctionalDependence| {
-        let targets = targets.iter().copied().filter(is_kept).collect();
-        source.iter().all(is_kept).then(|| FunctionalDependence::new(source.clone(), targets, *nullable))
+    let narrow = |dependency: &FunctionalDependence| {
+        let targets = dependency.target_indices.iter().copied().filter(is_kept).collect();
+        dependency.source_indices.iter().all(is_kept).then(|| with_targets(dependency, targets))
     };
     input.schema().functional_dependencies().iter().filter_map(narrow).collect()
+}
+
+/// `dependency` with other dependent columns, and no longer unique.
+fn with_targets(dependency: &FunctionalDependence, target_indices: Vec<usize>) -> FunctionalDependence {
+    FunctionalDependence { target_indices, mode: Dependency::Multi, ..dependency.clone() }
 }
 
 fn set_dependencies(schema: &mut DFSchemaRef, dependencies: Vec<FunctionalDependence>) -> Result<()> {

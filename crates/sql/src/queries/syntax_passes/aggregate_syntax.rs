@@ -4,7 +4,7 @@ use crate::text::calls::unnamed;
 use highwater_plan::{Old, Rules};
 use sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
-    ObjectName, OrderByExpr, OrderByOptions, Spanned, Value,
+    ObjectName, OrderByExpr, OrderByOptions, OrderBySort, Spanned, Value,
 };
 
 /// Rewrites `function` if it is one of these. `name` is its name in lower case.
@@ -18,7 +18,8 @@ pub(super) fn rewrite(name: &str, function: &mut Function, rules: Rules) {
                 |left, right| Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::And, right: Box::new(right) };
             function.filter =
                 known.into_iter().chain(function.filter.take().map(Expr::Nested)).reduce(and).map(Box::new);
-            let options = OrderByOptions { asc: Some(name.contains("min")), nulls_first: Some(false) };
+            let sort = if name.contains("min") { OrderBySort::Asc } else { OrderBySort::Desc };
+            let options = OrderByOptions { sort: Some(sort), nulls_first: Some(false) };
             list.args.truncate(1);
             list.clauses.push(FunctionArgumentClause::OrderBy(vec![OrderByExpr {
                 expr: order,
@@ -33,7 +34,7 @@ pub(super) fn rewrite(name: &str, function: &mut Function, rules: Rules) {
         // DataFusion interpolates with six digits
         ("percentile_cont", [share], [order]) if !rules.has(Old::UncorrectedFunctions) => {
             let Some(mut share) = unnamed(share).cloned() else { return };
-            if order.options.asc == Some(false) {
+            if order.options.sort == Some(OrderBySort::Desc) {
                 let one = Box::new(Expr::value(Value::Number("1".into(), false)));
                 share = Expr::BinaryOp {
                     left: one,
@@ -49,10 +50,12 @@ pub(super) fn rewrite(name: &str, function: &mut Function, rules: Rules) {
         ("percentile_disc", [_], [order]) => {
             let argument = |value| FunctionArg::Unnamed(FunctionArgExpr::Expr(value));
             list.args.insert(0, argument(order.expr.clone()));
-            list.args.extend((order.options.asc == Some(false)).then(|| argument(Expr::value(Value::Boolean(true)))));
+            list.args.extend(
+                (order.options.sort == Some(OrderBySort::Desc)).then(|| argument(Expr::value(Value::Boolean(true)))),
+            );
             function.within_group.clear();
         }
-        ("mode", [], [order]) if order.options.asc != Some(false) => {
+        ("mode", [], [order]) if order.options.sort != Some(OrderBySort::Desc) => {
             list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(order.expr.clone())));
             function.within_group.clear();
         }

@@ -104,12 +104,11 @@ impl Syntax<'_> {
                 kind,
                 expr,
                 data_type: data_type @ DataType::Interval { fields: Some(fields), .. },
-                array,
                 format,
             } if corrects => {
                 let unit = fields.to_string().rsplit(' ').next().unwrap_or_default().to_owned();
                 let expr = Box::new(call("with_unit", vec![*expr, string(unit, span)], span));
-                Expr::Cast { kind, expr, data_type, array, format }
+                Expr::Cast { kind, expr, data_type, format }
             }
             Expr::Cast { expr: ref from, ref data_type, .. } => match length_of(data_type) {
                 // PostgreSQL rounds, which its pass over the plan does
@@ -130,13 +129,13 @@ impl Syntax<'_> {
                 None => expr,
             },
             Expr::Like { negated, any, expr, pattern, escape_char: Some(escape) } => {
-                Expr::Like { negated, any, expr, pattern: escaped(*pattern, escape, span), escape_char: None }
+                Expr::Like { negated, any, expr, pattern: escaped(*pattern, *escape, span), escape_char: None }
             }
             Expr::ILike { negated, any, expr, pattern, escape_char: Some(escape) } => {
-                Expr::ILike { negated, any, expr, pattern: escaped(*pattern, escape, span), escape_char: None }
+                Expr::ILike { negated, any, expr, pattern: escaped(*pattern, *escape, span), escape_char: None }
             }
             Expr::SimilarTo { negated, expr, pattern, escape_char } => {
-                let escape = escape_char.map(Expr::Value);
+                let escape = escape_char.map(|escape| *escape);
                 let similar = call("similar_to", [*expr, *pattern].into_iter().chain(escape).collect(), span);
                 negated_if(negated, similar)
             }
@@ -393,8 +392,8 @@ fn read_by_letters(function: &mut Function) {
 }
 
 /// Rewrites a pattern of LIKE so that its escape character is `\` instead of `escape`.
-fn escaped(pattern: Expr, escape: ValueWithSpan, span: Span) -> Box<Expr> {
-    Box::new(call("like_pattern", vec![pattern, Expr::Value(escape)], span))
+fn escaped(pattern: Expr, escape: Expr, span: Span) -> Box<Expr> {
+    Box::new(call("like_pattern", vec![pattern, escape], span))
 }
 
 fn is_comparison(op: &BinaryOperator) -> bool {

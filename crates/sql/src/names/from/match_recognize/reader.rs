@@ -130,7 +130,7 @@ impl Reader<'_> {
         };
         let mut order = Vec::new();
         for OrderByExpr { expr, options, .. } in order_by {
-            let descending = options.asc == Some(false);
+            let descending = options.sort == Some(ast::OrderBySort::Desc);
             // as in Flink, NULL is less than any value
             let nulls_first = options.nulls_first.unwrap_or(!descending);
             let column = self.column(expr, "ORDER BY")?;
