@@ -1,6 +1,6 @@
 //! `sum` and `avg` of integers with Flink's types: both are of the type of their argument, so a mean is truncated.
 
-use super::sums::corrected;
+use super::corrected::corrected;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Int64Array, UInt64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Field, FieldRef, Int64Type, UInt64Type};

@@ -290,9 +290,7 @@ fn accumulator(function: &Arc<AggregateFunctionExpr>) -> Result<Box<dyn GroupsAc
     if let Some(lists) = SortedLists::of(function) {
         return Ok(Box::new(lists));
     }
-    // the accumulator for groups counts duplicates twice in spite of DISTINCT
-    let adds_twice = function.is_distinct() && function.fun().name() == "bit_xor";
-    if function.groups_accumulator_supported() && !adds_twice {
+    if function.groups_accumulator_supported() {
         return function.create_groups_accumulator().map_err(from_datafusion);
     }
     let function = Arc::clone(function);

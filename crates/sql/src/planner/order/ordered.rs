@@ -133,6 +133,7 @@ impl Planner<'_> {
                         call.params.order_by.push(Sort::new(value, true, false));
                     }
                 }
+                _ if ordered => call.func = highwater_functions::keeping_order(call.func),
                 _ => {}
             }
             if !self.rules.has(Old::UncorrectedClauses) {
