@@ -18,7 +18,7 @@
 //! Expressions are SQL. Errors in them are reported when the plan is made, all at once, each with the line of the program that made the
 //! step.
 
-use crate::resume::planner::Planner;
+use crate::replanning::Planner;
 use crate::resume::{Purpose, plan_for};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::error::{Error, Result};

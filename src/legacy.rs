@@ -1,18 +1,27 @@
 //! Decides which queries keep the planning rules of an earlier release (ADR 49).
 //!
-//! A checkpoint from before 0.4.0 has no [`Choices`], so [`search`] finds them by trying plans. From then on they are stored, and only an
-//! edit of a pipeline with old rules needs another look, in [`follow_edits`].
+//! A checkpoint from before 0.4.0 has no [`Choices`], so [`search`] finds them by trying plans (ADR 86). From then on they are stored,
+//! and only an edit of a pipeline with old rules needs another look, in [`follow_edits`].
 
+pub(crate) mod fallbacks;
 mod narrow;
 
-use crate::resume::planner::Planner;
+use crate::replanning::Planner;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::{Action, Choices, Plan, Revision, Rules, StepId};
-use highwater_sql::{has_decimals, table_of_source};
+use highwater_sql::table_of_source;
 use highwater_start::fit::{Fit, Misfit};
 use narrow::shapes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The rules that a checkpoint may have besides [`Rules::OF_0_3`] and the current ones, the newest first.
+const OLD_RULES: [Rules; 3] = [
+    Rules { revision: Revision::Second, doubles: false, before_0_4: false },
+    Rules { revision: Revision::First, doubles: false, before_0_4: false },
+    Rules { revision: Revision::First, doubles: true, before_0_4: false },
+];
 
 /// A plan, and how it fits the checkpoint.
 struct Candidate {
@@ -37,12 +46,10 @@ impl Search<'_> {
     }
 
     fn candidate(&self, mut plan: Plan) -> Candidate {
-        if plan.choices.oldest().demanded_by(&self.planner.settings).is_none() {
-            // The old queries are stored by name, so that later ones get the current rules.
-            let rules = outputs(&plan).map(|(id, name)| (name.to_owned(), plan.steps[id].rules));
-            plan.choices.queries = rules.filter(|(_, rules)| rules.is_old()).collect();
-            plan.choices.rules = Rules::default();
-        }
+        // The old queries are stored by name, so that later ones get the current rules.
+        let rules = outputs(&plan).map(|(id, name)| (name.to_owned(), plan.steps[id].rules));
+        plan.choices.queries = rules.filter(|(_, rules)| rules.is_old()).collect();
+        plan.choices.rules = Rules::default();
         Candidate { fit: Fit::new(&plan, self.checkpoint), plan }
     }
 
@@ -75,19 +82,47 @@ impl Search<'_> {
         let released = if self.checkpoint.lineages.is_empty() {
             Choices { rules: Rules::OF_0_3, ..Choices::default() }
         } else {
-            Choices { queries: self.listed_queries(|_| Rules::OF_0_3), ..Choices::default() }
+            Choices { queries: listed_queries(self.checkpoint, |_| Rules::OF_0_3), ..Choices::default() }
         };
         let Some(released) = self.attempt(&released)? else { return self.planner.plan(&Choices::default()) };
         let current = self.attempt(&released.plan.choices.with_current_rules())?;
         Ok(current.filter(|current| shapes(&current.plan) == shapes(&released.plan)).unwrap_or(released).plan)
     }
 
-    /// The tables and views that the checkpoint lists as written, each with its `rules`. Before 0.3.0 it lists only exactly-once sinks.
-    fn listed_queries(&self, rules: impl Fn(&str) -> Rules) -> BTreeMap<String, Rules> {
-        let steps = self.checkpoint.lineages.keys().chain(self.checkpoint.sinks.iter().map(|sink| &sink.step));
-        let names = steps.filter_map(|step| step.strip_prefix("sink ").or_else(|| step.strip_prefix("view ")));
-        names.map(|name| (name.to_owned(), rules(name))).collect()
+    /// The plan by the rules of the release that wrote the checkpoint, which gives the stored states their descriptors. The structure
+    /// of the states only has to show whether numbers were DOUBLE, and which tables were unbounded.
+    fn find_original(&self) -> Result<Option<Plan>> {
+        let checkpoint = self.checkpoint;
+        let [second, first, doubles] = OLD_RULES;
+        let all_rules = match checkpoint.revision {
+            Some(2) => vec![second],
+            Some(1) => vec![first, doubles],
+            _ if !checkpoint.lineages.is_empty() => vec![Rules::OF_0_3],
+            // Only since 0.2.0 does an identity have several parts. That release kept DOUBLE for the states of 0.1.0.
+            _ if checkpoint.steps.iter().any(|state| state.identity.contains('-')) => vec![first, doubles],
+            _ => vec![doubles, first],
+        };
+        let mut others = Vec::new();
+        for rules in all_rules {
+            // An added query may be refused by the old rules, or share steps with an old one that it should not.
+            others.push(Choices { rules, ..Choices::default() });
+            others.push(Choices { queries: listed_queries(checkpoint, |_| rules), ..Choices::default() });
+        }
+        let best = match self.best(self.planner.plan(&others.remove(0)), others, |_| true) {
+            Ok(best) => best.plan,
+            Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+            Err(_) => return Ok(None),
+        };
+        let others = unbounded_choices(&best);
+        Ok(Some(self.best(Ok(best), others, |_| true)?.plan))
     }
+}
+
+/// The tables and views that `checkpoint` lists as written, each with its `rules`. Before 0.3.0 it lists only exactly-once sinks.
+fn listed_queries(checkpoint: &Manifest, rules: impl Fn(&str) -> Rules) -> BTreeMap<String, Rules> {
+    let steps = checkpoint.lineages.keys().chain(checkpoint.sinks.iter().map(|sink| &sink.step));
+    let names = steps.filter_map(|step| step.strip_prefix("sink ").or_else(|| step.strip_prefix("view ")));
+    names.map(|name| (name.to_owned(), rules(name))).collect()
 }
 
 impl Candidate {
@@ -100,28 +135,48 @@ impl Candidate {
     }
 }
 
-/// False if `stored` has the rules that `plan_revision` demanded, and that setting is gone. It is then unknown which queries need them.
-pub(crate) fn can_follow(planner: &Planner, stored: &Choices) -> bool {
-    !stored.rules.is_old() || planner.settings.plan_revision.is_some()
+/// The choices that `checkpoint` has stored. Old rules that a setting gave to the whole pipeline become those of its listed queries.
+pub(crate) fn stored_choices(checkpoint: &Manifest) -> Option<Choices> {
+    let stored = checkpoint.choices.clone()?;
+    if !stored.rules.is_old() {
+        return Some(stored);
+    }
+    let queries = listed_queries(checkpoint, |name| stored.of_query(name));
+    Some(Choices { rules: Rules::default(), queries, ..stored })
+}
+
+/// `plan` without the old rules that a setting gave to queries of `checkpoint` which do not need them.
+pub(crate) fn without_needless_rules(planner: &Planner, checkpoint: &Manifest, plan: Plan) -> Result<Plan> {
+    if checkpoint.choices.as_ref().is_none_or(|stored| !stored.rules.is_old()) {
+        return Ok(plan);
+    }
+    let search = Search { planner, checkpoint };
+    let best = search.update_unaffected_queries(search.candidate(plan))?;
+    Ok(search.update_relations(best)?.plan)
 }
 
 /// The plan with the newest rules that fits `checkpoint`, whose choices are unknown.
 pub(crate) fn search(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
     let search = Search { planner, checkpoint };
-    let is_demanded = planner.settings.plan_revision.is_some();
+    planner.original.take();
+    let original = search.find_original()?.map(Arc::new);
+    planner.original.replace(original.clone());
+
     let first = search.plan_as_released();
     let mut rules = old_rules(planner);
     // An edited definition may fit rules by chance that are older than the checkpoint.
-    rules.retain(|rules| is_demanded || checkpoint.revision.is_none_or(|stored| rules.revision.number() >= stored));
-    let listed = search.listed_queries(|_| Rules::default());
+    rules.retain(|rules| checkpoint.revision.is_none_or(|stored| rules.revision.number() >= stored));
+    let listed = listed_queries(checkpoint, |_| Rules::default());
     let lists_all = first.as_ref().is_ok_and(|plan| outputs(plan).all(|(_, name)| listed.contains_key(name)));
     // A query that the checkpoint does not list may have been renamed.
     let mut others = Vec::from_iter((!lists_all).then(|| Choices { rules: Rules::OF_0_3, ..Choices::default() }));
     for rules in rules {
-        others.push(Choices { queries: search.listed_queries(|_| rules), ..Choices::default() });
+        others.push(Choices { queries: listed_queries(checkpoint, |_| rules), ..Choices::default() });
         others.extend((!lists_all).then(|| Choices { rules, ..Choices::default() }));
     }
     others.extend(first.iter().flat_map(unbounded_choices));
+    others.extend(original.map(|plan| plan.choices.clone()));
+
     let best = search.best(first, others, Candidate::only_continues)?;
     if best.plan.choices.queries.is_empty() {
         return Ok(best.plan);
@@ -139,7 +194,7 @@ pub(crate) fn follow_edits(
     planned: Result<Plan>,
 ) -> Result<Plan> {
     let rules = stored.oldest();
-    if !rules.is_old() || rules.demanded_by(&planner.settings).is_some() {
+    if !rules.is_old() {
         return planned;
     }
     let search = Search { planner, checkpoint };
@@ -156,7 +211,11 @@ pub(crate) fn follow_edits(
     }
     if planned.as_ref().map_or(true, |plan| Fit::new(plan, checkpoint).misfit.dropped_states > 0) {
         // A query with a new name may be a renamed old one, or be unable to share an old view otherwise.
-        others.push(Choices { rules, queries: search.listed_queries(|name| stored.of_query(name)), ..stored.clone() });
+        others.push(Choices {
+            rules,
+            queries: listed_queries(checkpoint, |name| stored.of_query(name)),
+            ..stored.clone()
+        });
     }
     let adds_no_old_query =
         |other: &Candidate| other.plan.choices.queries.keys().all(|name| stored.queries.contains_key(name));
@@ -165,13 +224,12 @@ pub(crate) fn follow_edits(
     Ok(if best.plan.choices.queries == stored.queries { best.plan } else { search.update_relations(best)?.plan })
 }
 
-/// `plan` with a warning that names its queries with an old revision, unless the definition asks for that.
-pub(crate) fn with_warning(planner: &Planner, mut plan: Plan) -> Plan {
+/// `plan` with a warning that names its queries with an old revision.
+pub(crate) fn with_warning(mut plan: Plan) -> Plan {
     let rules = plan.choices.oldest();
-    if rules.revision == Revision::Third || planner.settings.plan_revision.is_some() {
+    if rules.revision == Revision::Third {
         return plan;
     }
-    plan.settings.plan_revision = Some(rules.revision);
     let names: Vec<String> = plan.choices.queries.keys().map(|name| format!("'{name}'")).collect();
     let subject = match names.as_slice() {
         [] => return plan,
@@ -180,7 +238,7 @@ pub(crate) fn with_warning(planner: &Planner, mut plan: Plan) -> Plan {
     };
     plan.warnings.push(format!(
         "{subject} plan revision {} from an earlier release, without later corrections. To get them, run with \
-         --reprocess beginning; or, after this release has taken a checkpoint, run once with --set plan_revision=3 --allow-dropped-state, which drops the state that the corrections change",
+         --reprocess beginning",
         rules.revision.number()
     ));
     plan
@@ -194,7 +252,7 @@ pub(crate) fn state_depends_on_choices(planner: &Planner, fresh: &Plan, may_run:
     if may_run && shapes(released) != shapes(fresh) {
         return true;
     }
-    let states = |plan: &Plan| plan.identities().iter().map(|identity| identity.stored()).collect::<Vec<_>>();
+    let states = |plan: &Plan| Vec::from_iter(plan.state_descriptors().into_values());
     let own = states(released);
     let old = old_rules(planner).into_iter().map(|rules| Choices { rules, ..Choices::default() });
     old.chain(unbounded_choices(released)).any(|choices| planner.plan(&choices).is_ok_and(|plan| states(&plan) != own))
@@ -211,13 +269,9 @@ pub(crate) fn may_accept(planner: &Planner, error: &Error) -> bool {
     error.kind() != ErrorKind::Unavailable && old_rules(planner).into_iter().any(differs)
 }
 
-/// The rules that a release may have chosen in place of those that the definition asks for, the newest first.
+/// Those of [`OLD_RULES`] that can make a difference for the definition.
 fn old_rules(planner: &Planner) -> Vec<Rules> {
-    let demanded = planner.settings.plan_revision;
-    let revisions = [Revision::Second, Revision::First].into_iter().filter(|_| demanded.is_none());
-    let doubles = Rules { revision: demanded.unwrap_or(Revision::First), doubles: true, before_0_4: false };
-    let doubles = (doubles.revision.is_first() && planner.sql.is_some_and(has_decimals)).then_some(doubles);
-    revisions.map(|revision| Rules { revision, ..Rules::default() }).chain(doubles).collect()
+    OLD_RULES.into_iter().filter(|rules| !rules.doubles || planner.sql.is_some()).collect()
 }
 
 /// The bounded tables of `plan` that may have been unbounded: each one before a join or an OVER, all of those, or those with event time.

@@ -3,9 +3,9 @@
 //! The settings name the store, the checkpoint has the planner's [`Choices`], and the definition is planned once with them. The result
 //! follows from the definition and the checkpoint alone, except for the order of new joins and the columns of new tables, which depend on data.
 
-pub(crate) mod planner;
-
 use crate::legacy;
+use crate::legacy::fallbacks::with_fallbacks;
+use crate::replanning::{Planner, all};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::schemas::read_refusals;
 use highwater_checkpoint::store::Store;
@@ -15,7 +15,6 @@ use highwater_plan::{Choices, Connectors, Plan, Rules};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{Text, graph, table_of_source};
 use highwater_start::fit::Fit;
-use planner::{Planner, all};
 use std::cell::OnceCell;
 
 /// What a plan is for. This decides whether planning waits for the checkpoint store.
@@ -27,7 +26,7 @@ pub enum Purpose {
     Recompute,
     /// To be shown, or run by the caller. An object store is read only if the state depends on choices, and an unavailable one is a warning.
     Inspect,
-    /// As `Inspect`, but the plan never runs. An object store is not read merely for join orders or for the rules of 0.3.0.
+    /// As `Inspect`, but the plan never runs. An object store is not read merely for join orders or for rules that leave the states as they are.
     Check,
     /// For a supervisor, which needs only settings and tables. The store is read only if the definition is refused without it.
     Supervise,
@@ -94,7 +93,7 @@ fn without_refused_copies(planner: &Planner, plan: Plan) -> Result<Plan> {
     if refused_copies.is_empty() || !plan.copies.iter().any(|copy| refused_copies.contains_key(&digest_of(copy))) {
         return Ok(plan);
     }
-    planner.plan(&Choices { refused_copies, ..plan.choices }).map(|plan| legacy::with_warning(planner, plan))
+    planner.plan(&Choices { refused_copies, ..plan.choices }).map(legacy::with_warning)
 }
 
 fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) -> Result<Plan> {
@@ -158,7 +157,8 @@ fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
 }
 
 fn resume(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
-    let plan = match checkpoint.choices.as_ref().filter(|choices| legacy::can_follow(planner, choices)) {
+    let stored = legacy::stored_choices(checkpoint);
+    let plan = match &stored.map(|stored| with_fallbacks(planner, checkpoint, &stored)).transpose()? {
         Some(choices) => match planner.plan(choices) {
             Ok(plan) if checkpoint.is_of_plan(&plan) => plan,
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
@@ -169,10 +169,10 @@ fn resume(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
         },
         None => legacy::search(planner, checkpoint)?,
     };
-    Ok(legacy::with_warning(planner, plan))
+    legacy::without_needless_rules(planner, checkpoint, plan).map(legacy::with_warning)
 }
 
-/// Gives the current rules to the queries of `plan` that have those of 0.3.0, and orders joins of keyed tables anew. Other joins keep
+/// Gives the current rules to the queries of `plan` that have [`Rules::OF_0_3`], and orders joins of keyed tables anew. Other joins keep
 /// their orders, because their input may be gone, and the start would then be refused for a query that nobody has edited.
 fn replan_for_recomputing(planner: &Planner, plan: Plan) -> Result<Plan> {
     let has_rows_in_state =
@@ -185,7 +185,7 @@ fn replan_for_recomputing(planner: &Planner, plan: Plan) -> Result<Plan> {
     if choices == plan.choices {
         return Ok(plan);
     }
-    planner.plan(&choices).map(|plan| legacy::with_warning(planner, plan))
+    planner.plan(&choices).map(legacy::with_warning)
 }
 
 /// Plans the tables that have become bounded as such, unless the state fits `planned` better, in which they are still unbounded.

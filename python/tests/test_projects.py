@@ -73,28 +73,21 @@ def f(n):
     assert row == [f"{name} {project.folder / file}" for file, name in names.items()]
 
 
-def test_a_script_that_hides_a_package_is_reported_and_legacy_loading_imports_the_package(project):
+def test_a_script_takes_precedence_over_an_installed_package(project):
     code = "def f(n):\n    import geohash\n    return geohash.ORIGIN + ' ' + __file__"
     write(project.folder, {"installed/geohash.py": "ORIGIN = 'package'", "geohash.py": "ORIGIN = 'script'", "f.py": code})
     declarations = project.table("n BIGINT", [{"n": 1}]) + FUNCTION.format("f", "f.py")
     path = os.pathsep.join([str(project.folder / "installed"), os.environ["PYTHONPATH"]])
-    script = f"script {project.folder / 'f.py'}"
-    for setting, expected in [("", script), ("project", script), ("legacy", "package f.py")]:
-        arguments = ["--set", f"python.loading={setting}"] if setting else []
-        done = project.query(declarations, "SELECT f(n) AS x FROM t", *arguments, PYTHONPATH=path)
-        assert project.written() == [{"x": expected}], done.stderr
-        assert (f"{project.folder / 'geohash.py'} hides the installed module" in done.stderr) == (not setting)
-        shutil.rmtree(project.folder / "out")
+    done = project.query(declarations, "SELECT f(n) AS x FROM t", PYTHONPATH=path)
+    assert project.written() == [{"x": f"script {project.folder / 'f.py'}"}], done.stderr
 
 
-def test_a_data_file_is_reported_as_a_copy_and_legacy_loading_reads_the_disk(project, monkeypatch):
+def test_a_submitted_function_finds_the_copy_of_a_data_file(project, monkeypatch):
     serve(project, monkeypatch)
     code = "from pathlib import Path\nraise ValueError((Path(__file__).parent / 'blocked.txt').resolve())"
     write(project.folder, {"p.sql": IDLE + "SELECT f(n) FROM g;", "f.py": code, "blocked.txt": ""})
     said = project.run("submit", "p.sql").stderr
-    assert "node/projects/" in said and "f.py finds the submitted copy of 'blocked.txt'" in said, said
-    said = project.run("submit", "p.sql", "--set", "python.loading=legacy").stderr
-    assert f"ValueError: {project.folder}/blocked.txt" in said and "submitted copy" not in said, said
+    assert "node/projects/" in said, said
 
 
 def test_a_server_keeps_free_form_arguments_out_of_errors_and_logs(project, monkeypatch):
@@ -141,7 +134,9 @@ def test_a_version_keeps_its_model_and_only_working_code_replaces_it(project, mo
     project.write("shop/model.py", "NAME = = 1")
     with pytest.raises(hw.InvalidError, match=r"SyntaxError.*model\.py"):
         client.submit("jobs/p.sql")
-    write(project.folder, {"jobs/needs.txt": "pyarrow<1  # old\npytest\n-r more.txt\nother; os_name == 'nt'", "jobs/more.txt": "absent>2"})
+    write(project.folder, {"jobs/needs.txt": "pyarrow<1  # old\npytest\n-r more.txt\nother; os_name == 'nt'"})
+    # PowerShell writes the output of `pip freeze` in this way.
+    (project.folder / "jobs/more.txt").write_text("absent>2\r\n", "utf-16")
     with pytest.raises(hw.InvalidError, match=r"pyarrow<1 is required, but \S+ is installed; absent>2 is not installed\n"):
         client.submit("jobs/p.sql", settings={"python.requirements": "needs.txt"})
     assert (client.describe("p")["attempt"], model_of(2)) == (2, "second")
@@ -160,9 +155,9 @@ def test_diff_does_not_call_a_new_model_the_same_without_a_row_to_compare(projec
     query = project.table("n BIGINT", []) + FUNCTION.format("f", "f.py") + "SELECT f(n) FROM t;"
     write(project.folder, {"job/p.sql": query, "job/f.py": "def f(n): return str(n)", "job/model.txt": "first"})
     client.submit("job/p.sql", wait=True)
-    assert project.run("diff", "p", "job/p.sql").returncode == 0
+    assert project.run("show", "diff", "p", "job/p.sql").returncode == 0
     project.write("job/model.txt", "second")
-    assert project.run("diff", "p", "job/p.sql").returncode == 1
+    assert project.run("show", "diff", "p", "job/p.sql").returncode == 1
 
 
 def test_a_rollback_skips_a_version_that_was_rolled_back(project, monkeypatch):
@@ -235,9 +230,9 @@ def test_submit_sends_the_project_and_nothing_else(project, monkeypatch, capsys)
 @pytest.mark.skipif(not shutil.which("git"), reason="needs Git")
 def test_the_same_files_are_ignored_as_by_git(project, monkeypatch):
     client = serve(project, monkeypatch)
-    names = ["a.bin", "keep.bin", "top", "build", "#x", "n1", "nx", "z.tmp"]
+    names = ["a.bin", "keep.bin", "top", "build", "#x", "n1", "nx", "z.tmp", "{a,b}", "a", "{{c}}"]
     write(project.folder, {f"job/{folder}{name}": "" for folder in ["", "d/", "d/e/", "g/build/", "h/", "h/i/"] for name in names})
-    rules = {".gitignore": "*.bin\njob/**/e/nx", "job/.gitignore": "# c\n!keep.bin\n/top\nbuild/\n\\#x\nn[^x] \nh/**\n!h/top"}
+    rules = {".gitignore": "*.bin\njob/**/e/nx", "job/.gitignore": "# c\n!keep.bin\n/top\nbuild/\n\\#x\nn[^x] \nh/**\n!h/top\n{a,b}\n{{c}}\n!{a.bin,top}"}
     write(project.folder, {"job/p.sql": IDLE, "job/f.py": "", "job/d/.gitignore": "**.tmp\r\n!/a.bin", **rules})
     clean = {"PATH": os.environ["PATH"]}
     subprocess.run(["git", "init", "-q"], env=clean, check=True)

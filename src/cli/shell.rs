@@ -8,7 +8,6 @@ mod prompt;
 pub(super) mod repl;
 mod sample;
 mod standalone;
-pub(super) mod stdin_lines;
 
 use clap::Args;
 use clap::error::{ContextKind, ContextValue};

@@ -3,7 +3,6 @@
 use super::section::{Section, TomlFile};
 use highwater_connector::options::bytes;
 use highwater_core::error::{Error, Result, nearest};
-use highwater_format::text::decode;
 use highwater_server::cluster::record::Name;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -107,8 +106,7 @@ impl Project {
 
     fn read(root: &Path) -> Result<Project> {
         let name = root.join(MANIFEST).display().to_string();
-        let content = std::fs::read(root.join(MANIFEST)).map_err(|error| Error::invalid(error.to_string()));
-        Project::parse(root, &name, &content.and_then(decode).map_err(|error| error.within(name.as_str()))?)
+        Project::parse(root, &name, &highwater_core::text::read(&root.join(MANIFEST))?)
     }
 
     fn parse(root: &Path, file_name: &str, text: &str) -> Result<Project> {

@@ -7,7 +7,7 @@ use super::manifest::{MANIFEST, Project, Variables};
 use highwater_connector::passwords::hide_passwords;
 use highwater_core::bundle::{self, Bundle};
 use highwater_core::error::{Error, Excerpt, Result, nearest};
-use highwater_format::text::decode;
+use highwater_core::text::decode;
 use highwater_server::child;
 use highwater_sql::{Text, graph, with_includes};
 use std::path::Path;
@@ -30,7 +30,7 @@ pub fn render(text: Text, variables: &Variables) -> Result<Rendered> {
     let folder = Path::new(text.name).parent().unwrap_or(Path::new(""));
     let own = replace(text, variables)?;
     for (name, content) in &mut includes.0 {
-        let included = Text { name: &folder.join(name).display().to_string(), sql: &decode(content.clone())? };
+        let included = Text { name: &folder.join(name).display().to_string(), sql: &decode(content)? };
         *content = replace(included, variables)?.into_bytes();
     }
     Ok(Rendered { text: own, includes, whole: replace(Text { sql: &whole, ..text }, variables)? })

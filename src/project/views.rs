@@ -5,7 +5,7 @@ use super::variables::{expand, with_defaults};
 use highwater_checkpoint::shared_views::Upstreams;
 use highwater_connector::{Sink, SinkInput, Source, Table};
 use highwater_core::error::{Error, Result};
-use highwater_format::text::decode;
+use highwater_core::text::read;
 use highwater_plan::shared_views::UpstreamViews;
 use highwater_plan::{Connectors, Offline};
 use highwater_sql::{self as sql, Text, graph};
@@ -114,10 +114,6 @@ impl Project {
             ordered.push(name);
         }
     }
-}
-
-fn read(file: &Path) -> Result<String> {
-    std::fs::read(file).map_err(|error| Error::invalid(format!("{}: {error}", file.display()))).and_then(decode)
 }
 
 /// The names that may be pipelines whose views the definition in `file` reads. Empty if it cannot be read.

@@ -7,7 +7,7 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use highwater_core::batch::variant::replace_variants;
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
-use highwater_functions::json::variant::canonical_texts;
+use highwater_functions::canonical_texts;
 use std::sync::Arc;
 
 /// The cells of a row in SQL notation. Floating-point numbers have twelve digits, because the last ones of a sum depend on the order of

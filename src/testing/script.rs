@@ -15,7 +15,7 @@ use highwater_connector::{Gives, Lookup, Sink, SinkInput, Source, Table};
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, ErrorKind, Excerpt, Result, nearest};
 use highwater_core::time::{Micros, Watermark, format_micros};
-use highwater_operator::aggregate::panes::event_times;
+use highwater_operator::event_time::event_times;
 use highwater_plan::Connectors;
 use highwater_sql::Text;
 use highwater_sql::scenario::{self, Case, Named, Rows, StatementKind, TestStatement, TimeSpec};

@@ -5,17 +5,17 @@
 //! cannot express them.
 
 use crate::project::variables::with_defaults;
-use crate::resume::planner::UnboundedSource;
+use crate::replanning::UnboundedSource;
 use arrow::datatypes::SchemaRef;
 use highwater_connector::column_lists::COLUMN_LIST;
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{CONNECTOR, Changes, Context, Delivery, Lookup, Shard, Sink, SinkInput, Source, Table};
 use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Excerpt, Result, nearest};
-use highwater_format::text::decode;
-use highwater_plan::Connectors;
+use highwater_core::text::read;
 use highwater_plan::{
-    Action, Expiry, JoinScope, LookupStep, Offline, Plan, SinkStep, SourceStep, Step, StepId, Tick, upstream,
+    Action, Connectors, Expiry, JoinScope, LookupStep, Offline, Plan, SinkStep, SourceStep, Step, StepId, Tick,
+    upstream,
 };
 use highwater_runtime::replay::written;
 use highwater_sql::scenario::{Named, Pipeline, Scenario, StatementKind};
@@ -171,9 +171,7 @@ impl Subject {
             Pipeline::File { path, place } => {
                 let folder = Path::new(text.name).parent().unwrap_or(Path::new(""));
                 let file = folder.join(path);
-                let unreadable = |error| Error::invalid(format!("{}: {error}", file.display()));
-                let read = std::fs::read(&file).map_err(unreadable).and_then(decode);
-                (file.display().to_string(), read.map_err(|error| error.at(place.clone()))?)
+                (file.display().to_string(), read(&file).map_err(|error| error.at(place.clone()))?)
             }
         };
         let mut definition = with_defaults(Text { name: &name, sql: &original })?;

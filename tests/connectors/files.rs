@@ -3,16 +3,16 @@
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Field, Int32Type, Schema, TimestampMicrosecondType};
 use highwater::batch::Batch;
-use highwater::connector::builtin::{Builtin, CONNECTORS};
+use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::{MemorySink, MemorySource};
-use highwater::connector::{
-    Connectors, Context, OptionText, Options, Polled, SinkInput, Source, Split, SplitStart, Table,
-};
+use highwater::connector::{Connectors, Context, Options, Polled, SinkInput, Source, Split, SplitStart, Table};
 use highwater::error::Result;
-use highwater::runtime::metrics::Role;
 use highwater::runtime::{self, Workers};
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
+use highwater_builtin::CONNECTORS;
+use highwater_connector::OptionText;
+use highwater_runtime::metrics::Role;
 use highwater_testkit::depth;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -295,7 +295,8 @@ fn a_file_that_is_no_text_says_what_it_is() {
     };
     let utf_16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     check(&utf_16("\u{feff}to be\n"), "it is written in UTF-16");
-    check(&utf_16("to be\n"), "it is written in UTF-16");
+    check(&utf_16("to be\n"), "it has zero bytes between its characters");
+    check(b"\0\0\xfe\xff\0\0\0a", "it has zero bytes between its characters");
     check(&zipped(b"to be\n"), "it is compressed with gzip");
     check(&zstd::encode_all(&b"to be\n"[..], 1).unwrap(), "it is compressed with zstd");
     check(&lz4(b"to be\n"), "it is compressed with lz4");

@@ -37,6 +37,7 @@ const CRATES: [(&str, &[&str]); 22] = [
 
 /// A library and the only places that may name it, as [`place_of`] writes them.
 const OWNERS: &[(&str, &[&str])] = &[
+    ("encoding_rs", &["core/text.rs"]),
     ("rcgen", &["core/tls/authority.rs"]),
     ("opentelemetry", &["highwater/cli/telemetry.rs", "server/api/trace.rs"]),
     // The mesh hands its sockets to timely, and reads the headers of its messages.
@@ -52,7 +53,6 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "plan/expr",
             "functions/",
-            "sql/legacy",
             "sql/lib.rs",
             "sql/names",
             "sql/queries",
@@ -69,10 +69,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("clap::", &["highwater/cli"]),
     ("axum::", &["highwater/cli/local/run/metrics.rs", "server/", "pgwire/lib.rs", "builtin/http/listener.rs"]),
     ("utoipa", &["server/"]),
-    (
-        "object_store::",
-        &["checkpoint/store", "connector/aws/signing.rs", "connector/cloud/buckets.rs", "files/storage"],
-    ),
+    ("object_store::", &["checkpoint/store", "connector/aws/signing.rs", "connector/buckets.rs", "files/storage"]),
     ("reqsign_", &["connector/aws/", "connector/cloud/host.rs", "connector/google.rs"]),
     ("hdfs_native", &["files/storage/clients.rs"]),
     ("delta_kernel", &["files/delta/"]),
@@ -83,7 +80,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "bench/connectors",
             "builtin/http",
             "checkpoint/store",
-            "connector/cloud/buckets.rs",
+            "connector/buckets.rs",
             "core/loopback.rs",
             "core/tasks.rs",
             "core/tls.rs",
@@ -218,13 +215,13 @@ fn every_module_opens_with_what_it_is() {
     assert!(silent.is_empty(), "modules without a first line of documentation: {silent:?}");
 }
 
-/// Other code asks for a named old behaviour. The setting and a field of the manifest account for the remaining files.
+/// Other code asks for a named old behaviour. A field of the manifest accounts for the remaining files.
 #[test]
 fn plan_revisions_stay_in_legacy_modules() {
     let mut files = files_with_text();
     files.retain(|(path, text)| !path.contains("/legacy") && text.to_lowercase().contains("revision"));
     let paths: Vec<&String> = files.iter().map(|(path, _)| path).collect();
-    assert!(paths.len() <= 8, "too many files outside `legacy` mention a revision: {paths:#?}");
+    assert!(paths.len() <= 5, "too many files outside `legacy` mention a revision: {paths:#?}");
 }
 
 /// The enum `Old` is derived from the rows of that file, so no behaviour can lack one.
@@ -367,6 +364,38 @@ fn metrics_that_deploy_names_are_documented() {
             assert!(documented.contains(&format!("`{name}`")), "{file}: docs/reference/metrics.md has no {metric}");
         }
     }
+}
+
+/// A user learns of earlier releases only while upgrading. A comment may say which of them wrote a stored form.
+#[test]
+fn messages_and_pages_name_no_earlier_release() {
+    const EXEMPT: [&str; 9] = [
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "ARCHITECTURE.md",
+        "FORMAT.md",
+        "tests/released/",
+        "docs/adr/",
+        "docs/operations/upgrading.md",
+        "cluster/releases.rs",
+        "/legacy",
+    ];
+    let minor: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().unwrap();
+    let earlier = Vec::from_iter((1..minor).map(|minor| minor.to_string())).join("|");
+    let mention =
+        regex::Regex::new(&format!(r"(?i) 0\.({earlier})\.0\b|(earlier|older) release|released version")).unwrap();
+
+    let pages = crate::support::documents::pages().into_iter().map(|path| {
+        let lines: Vec<String> = fs::read_to_string(&path).unwrap().lines().map(str::to_owned).collect();
+        (path.display().to_string(), lines)
+    });
+    let mut found = Vec::new();
+    for (path, lines) in pages.chain(files()).filter(|(path, _)| !EXEMPT.iter().any(|part| path.contains(part))) {
+        // A measurement names the program that was measured.
+        let lines = lines.iter().filter(|line| mention.is_match(line) && !line.starts_with("These figures are from"));
+        found.extend(lines.map(|line| format!("{path}: {}", line.trim())));
+    }
+    assert!(found.is_empty(), "{found:#?}");
 }
 
 /// Phrases that the glossary replaced, in comments, messages and documents.

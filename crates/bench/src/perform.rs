@@ -47,7 +47,9 @@ pub fn perform(text: &str) -> Result<()> {
 fn run_pipeline(case: &Case, keep: bool, checkpoints: bool) -> Result<ProcessResult> {
     let preparation = Preparation::begin();
     if let Some(pace) = kafka::Pace::of(case) {
-        return kafka::paced::run(case, pace, preparation);
+        let store = pipelines::store(case)?;
+        let plan = pipelines::plan(case, Arc::new(Blackhole::default()), store.as_ref().map(TempDir::path))?;
+        return kafka::paced::run(case, pace, plan, preparation);
     }
     if case.workload == Workload::Formats {
         let usage = formats::run(case, preparation)?;

@@ -1,12 +1,12 @@
 //! Decisions about stored state, as functions without side effects.
 
 mod failing_rows;
-pub(crate) mod matching;
 
-pub use matching::{Match, Verdict};
+pub use crate::matching::{Match, Verdict};
 
 use crate::legacy;
 use crate::manifest::Manifest;
+use crate::matching::match_descriptors;
 use crate::object::{ObjectRef, SectionKind};
 use highwater_core::error::Result;
 use highwater_core::time::Watermark;
@@ -87,7 +87,7 @@ pub fn match_states(manifest: &Manifest, plan: &Plan) -> Result<Vec<Match>> {
     if !manifest.has_descriptors {
         legacy::translate(manifest.to_mut(), plan);
     }
-    matching::match_descriptors(&manifest, plan)
+    match_descriptors(&manifest, plan)
 }
 
 #[cfg(test)]

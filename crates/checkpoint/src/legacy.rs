@@ -1,35 +1,18 @@
-//! Everything that exists only for the manifests of 0.3.0 and earlier, which have no descriptors.
+//! Everything that exists only for the manifests of earlier releases.
 //!
-//! Such a manifest is [translated](translate()) once. New manifests still get the old digests, because a pipeline may return to a node
-//! of 0.3.0 during a rolling upgrade.
+//! Those of 0.3.0 and earlier have no descriptors, and are [translated](translate()) once. Those of 0.5.0 and earlier have a fingerprint
+//! that cannot be compared with ours.
 
-pub(crate) mod digests;
-mod matching;
+mod pairing;
+mod structure;
 mod translate;
 
-pub use digests::Digests;
-pub use matching::match_steps;
+pub use structure::read_tables;
 pub use translate::{may_be_unlisted, translate};
 
-use crate::manifest::{Manifest, StoredLineage};
-use highwater_plan::{Plan, Step, legacy};
-use std::collections::BTreeMap;
-
-/// Adds the digests that 0.3.0 reads to the `lineages` of `plan`, in which each step has the given `name`.
-pub fn add_digests(lineages: &mut BTreeMap<String, StoredLineage>, plan: &Plan, name: &dyn Fn(&Step) -> String) {
-    let if_known = |canonical: &str, digest: &str| if canonical.is_empty() { String::new() } else { digest.to_owned() };
-    for (id, lineage) in legacy::lineages(plan, name) {
-        let Some(stored) = lineages.get_mut(&name(&plan.steps[id])) else { continue };
-        stored.legacy = Digests {
-            rows: if_known(&stored.rows, &lineage.rows),
-            keys: if_known(&stored.keys, &lineage.keys),
-            keys_of_state: if_known(&stored.keys_of_state, &lineage.keys_of_state),
-            latest_query: if_known(&stored.latest_query, &lineage.rows),
-            columns: lineage.columns,
-            is_assumed: false,
-        };
-    }
-}
+use crate::manifest::{Manifest, StepState};
+use highwater_plan::state::{Fit, StateDescriptor};
+use highwater_plan::{Plan, StepId};
 
 impl Manifest {
     /// True if 0.1.0 or 0.2.0 has written it. Any lineages that it has are then only assumed.
@@ -37,14 +20,27 @@ impl Manifest {
         self.lineages.values().all(|stored| stored.legacy.is_assumed)
     }
 
-    /// True if the same queries have written both manifests, of which one may be older than descriptors.
-    pub(crate) fn has_lineages_of(&self, other: &Manifest) -> bool {
-        if self.has_descriptors == other.has_descriptors {
-            return self.lineages == other.lineages;
-        }
-        let [own, others] =
-            [self, other].map(|manifest| manifest.lineages.iter().map(|(name, stored)| (name, &stored.legacy)));
-        own.eq(others)
+    /// True if it has the states, sinks and views of `plan` with the same queries, and no others. This stands in for a fingerprint
+    /// of another version.
+    pub(crate) fn has_queries_of(&self, plan: &Plan) -> bool {
+        let descriptors = plan.state_descriptors();
+        let outputs = plan.outputs_by_step();
+        let is_same_state = |((id, planned), state): ((&StepId, &StateDescriptor), &StepState)| {
+            planned.fit(&plan.steps[*id], &state.descriptor) == Some(Fit::default())
+                && self.lineages.get(&state.name).is_some_and(|stored| stored.outputs == outputs[*id])
+        };
+
+        let lineages = plan.lineages(|step| step.name.clone());
+        let is_same_output = |id: StepId| {
+            let step = &plan.steps[id];
+            let Some(stored) = self.lineages.get(&step.name) else { return false };
+            stored.is_of_query(&lineages[&id].rows)
+                && (stored.keys.is_empty() || stored.keys == lineages[&id].keys)
+                && stored.sink_columns.keys().all(|name| step.schema.index_of(name).is_ok())
+        };
+        (descriptors.len(), lineages.len()) == (self.steps.len(), self.lineages.len())
+            && descriptors.iter().zip(&self.steps).all(is_same_state)
+            && plan.outputs().all(is_same_output)
     }
 
     /// Copies the digests of an untranslated manifest into the current lineage fields. An empty `rows` means outdated, so callers that

@@ -32,6 +32,7 @@ pub mod legacy;
 pub mod log;
 pub mod manifest;
 pub mod markers;
+mod matching;
 pub mod object;
 mod pack;
 pub mod pins;

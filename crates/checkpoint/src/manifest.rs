@@ -1,6 +1,8 @@
 //! The manifest of a checkpoint: its objects, source positions, watermarks, and what the sinks have published.
 
-use crate::legacy::digests::Digests;
+pub mod legacy;
+
+use self::legacy::{Digests, StoredTable};
 use crate::object::{ObjectRef, checked};
 use crate::seal::{checksum, seal, unseal};
 use crate::sink_keys::{KeptKeys, RecentKeys, SinkKeys};
@@ -10,36 +12,18 @@ use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::state::{Formula, StateDescriptor};
-use highwater_plan::{LeavingOut, Plan};
+use highwater_plan::{LeavingOut, Plan, is_comparable_fingerprint};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// Version of the format.
-pub const VERSION: u32 = 1;
-
-/// Version of a manifest with spilled state, which a program that knows only the first must refuse.
-pub const VERSION_WITH_RUNS: u32 = 2;
-
-/// Version of a manifest with state that 0.3.0 would misread, because it ignores descriptors and projections.
-pub const VERSION_WITH_DESCRIPTORS: u32 = 3;
-
-/// The lowest version of the format that a manifest with these `steps` and `spilled` states can have. A pipeline can return to any
-/// release that knows it.
-pub fn lowest_version(steps: &[StepState], spilled: &[SpilledState]) -> u32 {
-    if steps.iter().any(|state| state.projection.is_some() || state.descriptor.is_needed_to_restore()) {
-        VERSION_WITH_DESCRIPTORS
-    } else if spilled.is_empty() {
-        VERSION
-    } else {
-        VERSION_WITH_RUNS
-    }
-}
+/// Version of the format. The earlier ones have a part of its contents.
+pub const VERSION: u32 = 3;
 
 /// The contents of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Version of the format; see [`lowest_version`].
+    /// Version of the format.
     pub version: u32,
     /// The generation that took it.
     pub generation: u64,
@@ -47,9 +31,9 @@ pub struct Manifest {
     pub epoch: Epoch,
     /// Number of workers of that generation. It is larger while further shards of an earlier one have unpublished records.
     pub workers: u32,
-    /// The plan's fingerprint, in hex digits.
+    /// The plan's [fingerprint](Plan::stored_fingerprint). Empty if it is of no plan.
     pub fingerprint: String,
-    /// False if 0.3.0 or earlier has written it, until it is [translated](crate::legacy::translate()).
+    /// False if it was written without descriptors, until it is [translated](crate::legacy::translate()).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_descriptors: bool,
     /// The steps that have a state or a watermark.
@@ -65,7 +49,7 @@ pub struct Manifest {
     pub spilled: Vec<SpilledState>,
     /// Objects whose records are not all published; some may be in `state`, too.
     pub outputs: Vec<ObjectRef>,
-    /// The rows from which the unpublished records were made, in the order of their checkpoints. Empty before 0.5.0.
+    /// The rows from which the unpublished records were made, in the order of their checkpoints. Empty where an older program has written the manifest.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<WaitingRows>,
     /// What became of the changing rows for which an expression failed.
@@ -86,10 +70,10 @@ pub struct Manifest {
     /// For the append-only sinks whose queries were edited, the rows since then.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub appended: BTreeMap<String, AppendedRows>,
-    /// The choices with which the plan was made. None before 0.4.0.
+    /// The choices with which the plan was made. None in a manifest without descriptors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choices: Option<highwater_plan::Choices>,
-    /// What 0.3.0 reads and writes instead of `choices`: the number of the oldest rules in the plan.
+    /// The number of the rules of the plan, which some manifests without `choices` have. It is only read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
     /// The number of the [follower](crate::feed) that may take over at this checkpoint.
@@ -135,7 +119,7 @@ pub struct StoredLineage {
     /// True for an outdated sink that `--recompute` cannot correct.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_refill: bool,
-    /// True if the rows follow from the states upstream, or from a database's snapshot. None before 0.4.0.
+    /// True if the rows follow from the states upstream, or from a database's snapshot. None in a manifest without descriptors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_derived: Option<bool>,
     /// The step in the words of its definition, for messages about a definition that no longer has it.
@@ -147,7 +131,7 @@ pub struct StoredLineage {
     /// Of a sink: the digest of each column, by its name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sink_columns: BTreeMap<String, String>,
-    /// The digests that 0.3.0 reads.
+    /// The digests of a manifest without descriptors.
     #[serde(flatten)]
     pub legacy: Digests,
 }
@@ -238,7 +222,7 @@ pub struct FailingRows {
     /// The expressions whose TRY_CAST or NULLIF may have let some pass with NULL, in this or an earlier definition.
     #[serde(default)]
     pub guards: BTreeSet<Formula>,
-    /// Their texts, which 0.3.0 reads.
+    /// Always written empty, because the last release requires the field.
     pub guarded: BTreeSet<String>,
 }
 
@@ -247,7 +231,7 @@ pub struct FailingRows {
 pub struct LeftOutRows {
     /// Name of the step.
     pub step: String,
-    /// The [digest](LeavingOut::canonical_digest) of its expressions.
+    /// The [digest](LeavingOut::digest) of its expressions.
     #[serde(default)]
     pub expressions: String,
     /// The net number of these rows; never 0.
@@ -263,7 +247,7 @@ impl FailingRows {
     pub fn add(&mut self, step: &LeavingOut, name: &str, count: i64) {
         let count = count + self.left_out.remove(&step.digest).map_or(0, |rows| rows.count);
         if count != 0 {
-            let rows = LeftOutRows { step: name.to_owned(), expressions: step.canonical_digest(), count };
+            let rows = LeftOutRows { step: name.to_owned(), expressions: step.digest.clone(), count };
             self.left_out.insert(step.digest.clone(), rows);
         }
     }
@@ -280,8 +264,11 @@ pub struct StepState {
     /// The step for which the translation of an older manifest has described this state.
     #[serde(skip)]
     pub successor: Option<String>,
-    /// The digests that 0.3.0 and earlier have in place of a descriptor.
+    /// The digests that older manifests have in place of a descriptor. It is written empty, because the last release requires the field.
     pub identity: String,
+    /// The tables of a state without a descriptor, by name, once they are [read](crate::legacy::read_tables).
+    #[serde(skip)]
+    pub tables: BTreeMap<String, StoredTable>,
     /// The step's watermark.
     pub watermark: Watermark,
     /// The columns by which a collection's input is hash-partitioned. None for other steps, and in manifests of earlier releases.
@@ -302,13 +289,6 @@ pub struct Projection {
     /// The column of that state that is above 0 if the key has a row. None if every key has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count_column: Option<usize>,
-}
-
-impl StepState {
-    /// A state without a descriptor, a watermark and a partition key.
-    pub fn new(name: String, identity: String) -> StepState {
-        StepState { name, identity, ..StepState::default() }
-    }
 }
 
 /// Position of a source that has been read.
@@ -396,7 +376,10 @@ pub struct ManifestRef {
 impl Manifest {
     /// True if a run of `plan` has written it.
     pub fn is_of_plan(&self, plan: &Plan) -> bool {
-        self.fingerprint == blake3::Hash::from_bytes(plan.fingerprint()).to_hex().as_str()
+        if is_comparable_fingerprint(&self.fingerprint) {
+            return self.fingerprint == plan.stored_fingerprint();
+        }
+        !self.fingerprint.is_empty() && self.has_descriptors && self.has_queries_of(plan)
     }
 
     /// Marks the staged records as published, as they are after a graceful stop. The exceptions are the sinks whose backlog was
@@ -427,7 +410,7 @@ impl Manifest {
             .chain(self.spilled.iter().flat_map(SpilledState::objects).filter(move |object| seen.insert(&object.path)))
     }
 
-    /// The stored indexes of joins, rankings and views (ADR 71). They belong to no state, so earlier releases drop them.
+    /// The stored indexes of joins, rankings and views (ADR 71). They belong to no state.
     pub fn indexes(&self) -> impl Iterator<Item = &SpilledState> {
         self.spilled.iter().filter(|spilled| self.steps.iter().all(|state| state.name != spilled.step))
     }
@@ -491,10 +474,8 @@ impl Manifest {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Manifest> {
         let manifest: Manifest = unseal(bytes)?;
         match manifest.version {
-            VERSION..=VERSION_WITH_DESCRIPTORS => Ok(manifest.with_old_digests()),
-            other => Err(Error::corrupt(format!(
-                "it has version {other}, and this program knows {VERSION_WITH_DESCRIPTORS}"
-            ))),
+            1..=VERSION => Ok(manifest.with_old_digests()),
+            other => Err(Error::corrupt(format!("it has version {other}, and this program knows {VERSION}"))),
         }
     }
 }

@@ -3,7 +3,6 @@
 //! [`aws`](crate::aws) and [`google`](crate::google) decide the order of the credential providers. The providers come from
 //! the reqsign crates, and reach variables, files and services only through a `Host`. So the access policy of a server holds for them.
 
-pub mod buckets;
 mod cache;
 mod host;
 
@@ -28,7 +27,7 @@ pub fn check_instance_permission() -> Result<()> {
 }
 
 /// The message of `error` with its advice, for a library whose errors have no field for that.
-fn with_advice(error: &Error) -> String {
+pub(crate) fn with_advice(error: &Error) -> String {
     error.advice().map_or_else(|| error.to_string(), |help| format!("{error} ({help})"))
 }
 

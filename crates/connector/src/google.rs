@@ -138,7 +138,7 @@ impl Identity {
         Ok(folder.and_then(|folder| read(folder.join("application_default_credentials.json").to_str()?, true).ok()))
     }
 
-    /// True if `object_store` needs [our credential provider](crate::cloud::buckets::for_google): for a federation, an impersonation or
+    /// True if `object_store` needs [our credential provider](crate::buckets::for_google): for a federation, an impersonation or
     /// gcloud's login. It handles service account keys and the metadata server by itself.
     pub fn is_needed_by_buckets(&self) -> bool {
         let is_needed = |file: File| file.is_exchanged() || (file.is_of_gcloud && !self.host.has_instance);

@@ -12,6 +12,7 @@
 
 pub mod aws;
 pub mod bad;
+pub mod buckets;
 pub mod catalog;
 pub mod certificates;
 #[doc(hidden)]
@@ -1267,7 +1268,7 @@ pub trait Connector: Send + Sync {
     fn sample(&self, _options: &Options, _records: usize, _context: &Context) -> Result<Sample> {
         Ok(Sample::Nameless)
     }
-    /// What the external system shows beyond its [sample](Connector::sample), which is all that releases up to 0.4.0 have used.
+    /// What the external system shows beyond its [sample](Connector::sample).
     fn complete_sample(&self, _options: &Options, _records: usize, _context: &Context) -> Result<Completion> {
         Ok(Completion::default())
     }

@@ -5,7 +5,7 @@
 
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
-use highwater_format::text;
+use highwater_core::text;
 use std::borrow::Cow;
 use std::fmt;
 use std::path::Path;
@@ -100,9 +100,8 @@ fn file(path: &Path) -> Result<String> {
     if metadata.len() > FILE_BYTES_MAX {
         return Err(wrong("is too large for a value".into()));
     }
-    // the decoder's error would show some of the bytes
-    let decoded = text::decode(std::fs::read(path).map_err(unreadable)?);
-    let mut text = decoded.map_err(|_| wrong("is not a text in UTF-8".into()))?;
+    let decoded = text::decode(&std::fs::read(path).map_err(unreadable)?);
+    let mut text = decoded.map_err(|_| wrong("is not a text in UTF-8".into()).help(text::SAVE_AS_UTF_8))?;
     if text.ends_with('\n') {
         text.pop();
         text.truncate(text.trim_end_matches('\r').len());

@@ -1,13 +1,17 @@
 //! The error type: what went wrong, where, and what the caller should do next.
 //!
 //! An [`Error`] is one sentence about the cause, the places it passed on its way up (outermost first when printed), and a [`ErrorKind`]
-//! that determines what to do. Text is lower case and has no full stop, so that places and cause read as one line:
+//! that determines what to do. Code that must know more asks for its [`Cause`].
+//!
+//! Text is lower case and has no full stop, so that places and cause read as one line:
 //! `sink "counts": topic "counts", partition 3: message too large`. An error about a text has an [`Excerpt`] of it, and may carry further
 //! errors in the same text; [`report()`] shows all of it.
 
+mod cause;
 pub mod poison;
 pub mod report;
 
+pub use cause::Cause;
 pub use report::report;
 
 use std::fmt;
@@ -73,7 +77,7 @@ pub struct Error {
     external: bool,
     replan: bool,
     /// Boxed, because every `Result` is as large as its error.
-    position: Option<Box<u64>>,
+    facts: Option<Box<Facts>>,
     message: Box<str>,
     /// Innermost first: each module that the error crosses pushes one.
     places: Box<[String]>,
@@ -82,6 +86,14 @@ pub struct Error {
     /// Other errors in the same text.
     also: Box<[Error]>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
+}
+
+/// What only few errors have.
+#[derive(Clone, Default)]
+struct Facts {
+    cause: Option<Cause>,
+    position: Option<u64>,
+    sink: Option<String>,
 }
 
 /// The tables whose changes are missing.
@@ -99,7 +111,7 @@ impl Error {
             gap: None,
             external: false,
             replan: false,
-            position: None,
+            facts: None,
             message: message.into().into(),
             places: Box::default(),
             excerpt: None,
@@ -112,6 +124,11 @@ impl Error {
     /// The definition or the call is wrong.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Invalid, message)
+    }
+
+    /// The definition is valid SQL, but uses something that the engine lacks.
+    pub fn unsupported(message: impl Into<String>) -> Self {
+        Self::invalid(message).with_cause(Cause::Unsupported)
     }
 
     /// A database's log lacks changes of a table, which a new snapshot would find. Its kind is [`ErrorKind::Invalid`].
@@ -158,13 +175,44 @@ impl Error {
 
     /// Says that the error is about the record at `position` of a split, and that the split can continue behind that record.
     #[must_use]
-    pub fn at_position(self, position: u64) -> Self {
-        Error { position: Some(Box::new(position)), ..self }
+    pub fn at_position(mut self, position: u64) -> Self {
+        self.facts.get_or_insert_default().position = Some(position);
+        self
     }
 
     /// The position that was given to [`Error::at_position`].
     pub fn position(&self) -> Option<u64> {
-        self.position.as_deref().copied()
+        self.facts.as_ref()?.position
+    }
+
+    /// Sets the reason that a caller may act on.
+    #[must_use]
+    pub fn with_cause(mut self, cause: Cause) -> Self {
+        self.facts.get_or_insert_default().cause = Some(cause);
+        self
+    }
+
+    /// The reason that was given to [`Error::with_cause`].
+    pub fn cause(&self) -> Option<Cause> {
+        self.facts.as_ref()?.cause
+    }
+
+    /// Says that the error is about the sink `table`, unless it is about another already. The text stays as it is.
+    #[must_use]
+    pub fn of_sink(mut self, table: impl Into<String>) -> Self {
+        self.facts.get_or_insert_default().sink.get_or_insert_with(|| table.into());
+        self
+    }
+
+    /// As [`Error::of_sink`], and adds the table to the places.
+    #[must_use]
+    pub fn within_sink(self, table: &str) -> Self {
+        self.of_sink(table).within(format!("table \"{table}\""))
+    }
+
+    /// The table that was given to [`Error::of_sink`].
+    pub fn sink(&self) -> Option<&str> {
+        self.facts.as_ref()?.sink.as_deref()
     }
 
     /// Puts the subject of the message before it: `option 'rows'`.

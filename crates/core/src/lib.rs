@@ -12,5 +12,6 @@ pub mod private;
 pub mod state;
 pub mod tasks;
 pub mod terminal;
+pub mod text;
 pub mod time;
 pub mod tls;

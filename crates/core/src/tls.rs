@@ -6,6 +6,7 @@ pub mod authority;
 pub mod reload;
 
 use crate::error::{Error, Result};
+use crate::text::decode_lossy;
 use reload::Reloading;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -133,9 +134,10 @@ impl Configs {
     }
 }
 
+/// Tools write names in any encoding between the sections of a PEM file, and those lines are not read.
 fn pem(file: &Path) -> Result<Vec<u8>> {
     let bytes = std::fs::read(file).map_err(|error| file_error(file, error))?;
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    Ok(decode_lossy(&bytes).into_owned().into_bytes())
 }
 
 /// The certificates in a PEM file: at least one.

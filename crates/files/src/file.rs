@@ -19,7 +19,7 @@ mod backlog;
 #[doc(hidden)]
 pub mod block;
 #[doc(hidden)]
-pub mod encoding;
+mod encoding;
 #[doc(hidden)]
 pub mod file_split;
 mod find;
@@ -42,7 +42,7 @@ pub use sink::FileSink;
 
 use crate::storage::{self, is_url};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
-use encoding::{ENCODING, TextEncoding};
+use encoding::{ENCODING, encoding_of};
 use file_split::{END, FileSplit, Part};
 use handle::{FileHandle, Identity, OpenFiles, PrefixHash};
 use highwater_connector::bad::{OnError, RecordDecoder};
@@ -55,6 +55,7 @@ use highwater_connector::{
 };
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::TextEncoding;
 use highwater_core::time::{Clock, Micros};
 use highwater_format::bad_records::OnBad;
 use highwater_format::json::framing::is_line_delimited;
@@ -380,7 +381,7 @@ impl FileSource {
                 }
                 *format = format.clone().with_key(&table.primary_key);
                 format.decoder(&inner, &inner_columns)?;
-                encoding = TextEncoding::read(options)?;
+                encoding = encoding_of(options)?;
                 compression = compression_of(options)?;
             }
             _ if path == "-" => {

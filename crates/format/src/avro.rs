@@ -23,7 +23,7 @@ use crate::declared::{DeclaredField, with_names};
 use crate::objects::{FileStream, ReadAt, ReadRows, WriteFile, too_few};
 use crate::panics::{Failure, guarded};
 use crate::precision::Precisions;
-use crate::variant::columns::{with_json_texts, with_variants_as};
+use crate::variant_columns::{with_json_texts, with_variants_as};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;

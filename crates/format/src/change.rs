@@ -150,6 +150,15 @@ pub(crate) fn pairs(
     Ok(pairs)
 }
 
+/// The columns of the rows in a Debezium change event, if `fields` are those of one.
+pub(crate) fn changed_rows(fields: &Fields) -> Option<&Fields> {
+    fields.find("op")?;
+    ["before", "after"].into_iter().find_map(|side| match fields.find(side)?.1.data_type() {
+        DataType::Struct(row) => Some(row),
+        _ => None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

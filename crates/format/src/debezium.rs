@@ -17,7 +17,6 @@
 //! Writing: `op` is `c` or `d`, or `u` for a row that replaces the one with its PRIMARY KEY.
 
 pub mod avro;
-pub(crate) mod connect;
 pub mod event_encoder;
 pub(crate) mod events;
 pub mod metadata;
@@ -29,15 +28,15 @@ pub(crate) mod whole_rows;
 use crate::declared::with_names;
 use crate::json::by_name::{Values, ValuesByName};
 use crate::json::columns::{ColumnReader, Context, QuotedJson};
+use crate::json::connect::Node;
 use crate::json::padding::Padding;
-use crate::json::scan::{Scanner, unquoted};
 use crate::json::{self, JsonEncoder, Texts, explain, fields_of, one_object, text_of};
+use crate::json_scan::{Scanner, unquoted};
 use crate::schemas::{Language, Registry, SchemaCache, split_schema_id};
 use crate::{BadRecord, Decode, Encode};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StructArray, new_empty_array};
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use connect::Node;
 use events::{ChangeBuilder, Events, SIDES, envelope, nullable_fields, used_sides};
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};

@@ -4,7 +4,7 @@ use crate::declared::with_names;
 use crate::lines::{FileCompression, LinesWriter};
 use crate::objects::WriteFile;
 use crate::variant::binary::encoded_type;
-use crate::variant::columns::{has_variants, to_stored, with_variants_as};
+use crate::variant_columns::{has_variants, to_stored, with_variants_as};
 use crate::{Format, avro, parquet};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;

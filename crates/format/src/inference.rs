@@ -10,7 +10,6 @@ mod decoder;
 pub mod fields;
 pub mod following;
 pub mod growth;
-pub(crate) mod identity;
 mod json;
 mod kind;
 mod subject;
@@ -23,8 +22,9 @@ pub use kind::Kind;
 pub use subject::{KEY_COLUMN, Subject, registered_columns};
 
 use crate::unmatched::list;
-use crate::{BYTE_ORDER_MARK, Format, warn_once};
+use crate::{Format, warn_once};
 use highwater_core::error::{Error, Result};
+use highwater_core::text::without_mark;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A sample ends when it has this size, however few records it has.
@@ -86,7 +86,7 @@ impl SampledFile {
                 framing.first(rest, self.is_whole)
             }
         };
-        let mut rest = self.text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.text);
+        let mut rest = without_mark(&self.text);
         let mut records = Vec::new();
         rest = &rest[crate::csv::title_bytes(rest, title_lines).unwrap_or(rest.len())..];
         let mut line = 1 + title_lines;

@@ -4,7 +4,7 @@
 //! Unknown fields are ignored. If a field is repeated, the last one counts. A timestamp is RFC 3339 (`2024-05-01T12:00:00Z`), SQL text
 //! (`2024-05-01 12:00:00.5`) or a number since 1970 in the column's own unit: microseconds for TIMESTAMP(6), milliseconds for TIMESTAMP(3).
 //! BYTES are hexadecimal digits, or with `json.dialect` = `flink` base64. Numbers and booleans may come as strings, and any value becomes text in a STRING column. A record has
-//! exactly one object, nested at most [`DEPTH_MAX`] deep.
+//! exactly one object, nested at most [`DEPTH_MAX`](crate::json_scan::DEPTH_MAX) deep.
 //!
 //! Writing: one object a row, without a newline in it. NULL is written (`"a":null`) as Flink does, unless `json.encode.nulls` is false.
 //! Numbers that JSON does not have are strings: `"NaN"`, `"Infinity"`, `"-Infinity"`.
@@ -14,22 +14,22 @@
 
 pub(crate) mod by_name;
 pub(crate) mod columns;
+pub(crate) mod connect;
 mod envelope;
-pub mod field_order;
 pub mod framing;
 mod non_finite;
 pub(crate) mod padding;
-pub mod scan;
 pub(crate) mod schema;
 mod writer;
 
 use crate::column_mapping::with_field_names;
 use crate::declared::{DeclaredField, has_inferred_columns, same_name, with_names};
+use crate::json_scan::{Scanner, unquoted};
 use crate::records::RecordWriter;
 use crate::scalars::out_of_range;
 use crate::unmatched::warn_if_no_column_matches;
 use crate::variant::text::single_value;
-use crate::{BYTE_ORDER_MARK, BadRecord, CONVERT, Decode, Encode, RECORD_BYTES_MAX, in_batches, reason, warn_once};
+use crate::{BadRecord, CONVERT, Decode, Encode, RECORD_BYTES_MAX, in_batches, reason, warn_once};
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StringArray, StructArray, new_empty_array};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use arrow::json::EncoderOptions;
@@ -38,13 +38,11 @@ use by_name::{ABSENT, GROUP_ROWS, ValuesByName};
 use columns::{ColumnReader, Context, Mismatch, QuotedJson, earlier, values_for};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::without_mark;
 use padding::Padding;
-use scan::{Scanner, unquoted};
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
-
-pub use scan::DEPTH_MAX;
 
 /// Settings of the format.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -289,7 +287,7 @@ pub(crate) fn text_of(record: &[u8]) -> Result<&str, String> {
     if record.len() > RECORD_BYTES_MAX {
         return Err(format!("the record has {} bytes, more than {RECORD_BYTES_MAX}", record.len()));
     }
-    let record = record.strip_prefix(BYTE_ORDER_MARK).unwrap_or(record);
+    let record = without_mark(record);
     std::str::from_utf8(record)
         .map_err(|error| format!("not UTF-8 at byte {} of the record: {CONVERT}", error.valid_up_to()))
 }

@@ -19,9 +19,12 @@ pub mod csv;
 pub mod debezium;
 pub mod declared;
 mod encrypted_fields;
+mod field_identity;
 mod file_format;
+pub mod glue;
 pub mod inference;
 pub mod json;
+pub mod json_scan;
 mod lines;
 mod messages;
 pub mod new_fields;
@@ -37,10 +40,10 @@ mod records;
 mod scalars;
 pub mod schemas;
 pub mod swar;
-pub mod text;
 mod time_types;
 mod unmatched;
 pub mod variant;
+mod variant_columns;
 pub mod zones;
 
 // the paths that releases have made public
@@ -58,7 +61,7 @@ pub use objects::{FileStream, ReadAt, ReadRows, WriteFile};
 pub use precision::Precisions;
 pub use records::{Frame, Framing, RECORD_BYTES_MAX, Records, SkippedLines};
 pub use scalars::out_of_range;
-pub use variant::columns::{with_json_texts, with_variants_as};
+pub use variant_columns::{with_json_texts, with_variants_as};
 
 use arrow::array::{Array, BinaryArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
@@ -70,13 +73,13 @@ use encrypted_fields::EncryptionCheck;
 use highwater_core::batch::{BATCH_ROWS, Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result, nearest};
 use json::schema::{FramedDecoder, FramedEncoder};
+use schemas::Registry;
 use schemas::guids::GuidDecoder;
-use schemas::{Registry, glue};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use unmatched::UnmatchedCheck;
-use variant::columns::{JsonTextDecoder, JsonTextEncoder, has_variants};
+use variant_columns::{JsonTextDecoder, JsonTextEncoder, has_variants};
 
 /// Decodes records into rows of a fixed schema.
 pub trait Decode: Send {
@@ -389,9 +392,6 @@ impl Format {
         }
     }
 }
-
-/// The byte order mark that some programs write before text, to say that it is UTF-8.
-pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Advice for text that is not UTF-8.
 const CONVERT: &str = "convert it, or set a file's 'encoding', such as 'windows-1252'";

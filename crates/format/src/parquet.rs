@@ -18,7 +18,7 @@ use crate::objects::{FileStream, ReadAt, ReadRows, WriteFile, too_few};
 use crate::panics::{Failure, guarded};
 use crate::ranges::{Bound, ColumnRanges, ValueSet, have_same_bounds};
 use crate::variant::binary::encoded_type;
-use crate::variant::columns::{to_stored, with_variants_as};
+use crate::variant_columns::{to_stored, with_variants_as};
 use ::parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelector};
 use ::parquet::arrow::arrow_writer::ArrowWriterOptions;
 use ::parquet::arrow::{ArrowWriter, ProjectionMask, parquet_to_arrow_field_levels};

@@ -34,6 +34,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, Tim
 use highwater_core::batch::Batch;
 use highwater_core::bundle;
 use highwater_core::error::{Error, Result, nearest};
+use highwater_core::text::decode;
 use imports::{DirectoryResolver, MemoryResolver, compiled, is_built_in};
 use indexes::Numbering;
 use prost_reflect::{
@@ -83,8 +84,7 @@ impl DeclaredMessage {
                 imports: Vec::new(),
             });
         }
-        let source = String::from_utf8(bytes).map_err(|_| at(Error::invalid("it is no text")))?;
-        let source = source.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(source);
+        let source = decode(&bytes).map_err(at)?;
         let (pool, name_of_file) = compiled(&source, DirectoryResolver(path.to_owned())).map_err(at)?;
         let file = pool
             .get_file_by_name(name_of_file)

@@ -5,7 +5,6 @@
 //! place of the zero byte and the id.
 
 pub mod encryption;
-pub mod glue;
 pub(crate) mod guids;
 pub(crate) mod readers;
 

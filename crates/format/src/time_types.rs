@@ -1,6 +1,9 @@
-//! The dates and times that a schema stores as integers, and the names that Kafka Connect and Debezium have for them.
+//! The dates and times that a schema stores as integers, and the names that Kafka Connect and Debezium have for them and for decimals.
 
 use arrow::datatypes::TimeUnit;
+
+/// The name of Kafka Connect's logical type of decimals.
+pub(crate) const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
 
 /// The time that an integer stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

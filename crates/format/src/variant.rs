@@ -3,7 +3,6 @@
 //! Parquet has a [`binary`] encoding. The other formats without JSON values store the text in a string.
 
 pub mod binary;
-pub(crate) mod columns;
 pub mod numbers;
 pub(crate) mod shredded;
 pub mod text;

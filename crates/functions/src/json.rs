@@ -12,12 +12,12 @@ mod gather;
 mod members;
 pub mod operators;
 pub mod parts;
-mod path;
-mod text;
 pub mod variant;
 
 pub(crate) use gather::all_aggregates;
 
+use crate::json_text::path::{self, Found, Path};
+use crate::json_text::{canonical, is_valid, scalar};
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, ListBuilder, StringArray, StringBuilder};
 use arrow::compute::{cast, interleave};
@@ -27,10 +27,8 @@ use datafusion_expr::ScalarUDF;
 use highwater_core::batch::opaque::Opaque::Variant;
 use highwater_format::variant::text::parse_texts;
 use members::Members;
-use path::{Found, Path};
 use std::borrow::Cow;
 use std::sync::Arc;
-use text::{canonical, is_valid, scalar};
 
 const IS_NULL: &str = "the value is null";
 

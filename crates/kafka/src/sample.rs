@@ -15,10 +15,10 @@ use highwater_connector::{
 use highwater_core::batch::BATCH_ROWS;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::Format;
+use highwater_format::glue::Translator;
 use highwater_format::inference::growth::{Growth, merged};
 use highwater_format::inference::{SAMPLE_BYTES_MAX, Subject, registered_columns};
 use highwater_format::protobuf::inference::declared_columns;
-use highwater_format::schemas::glue::Translator;
 use highwater_format::schemas::{Language, RegisteredSchema, Registry, split_guid, split_schema_id, without_schema_id};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{TcpStream, ToSocketAddrs};

@@ -8,7 +8,7 @@
 use crate::handshake::Kind;
 use crate::socket::Socket;
 use crate::{Deadlines, shut, wire};
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::time::Clock;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -119,6 +119,10 @@ pub enum Message {
         /// See [`Error::external`].
         #[serde(default)]
         external: bool,
+        #[serde(default)]
+        cause: Option<Cause>,
+        #[serde(default)]
+        sink: Option<String>,
     },
     Stop,
     #[serde(rename = "Goodbye")]
@@ -145,6 +149,8 @@ impl Message {
             help: error.advice().map(cut),
             lost_peer,
             external: error.is_external(),
+            cause: error.cause(),
+            sink: error.sink().map(cut),
         }
     }
 }
@@ -438,10 +444,12 @@ impl Watch {
             Message::Table(table) => self.update(|state| {
                 state.table = (peer == 0 && table.len() == state.peers.len()).then_some(table);
             }),
-            Message::Failure { kind, text, help, lost_peer, external } => {
+            Message::Failure { kind, text, help, lost_peer, external, cause, sink } => {
                 let kind = KINDS.iter().find(|(name, _)| *name == kind).map_or(ErrorKind::Internal, |(_, kind)| *kind);
                 let error = Error::new(kind, text).within(format!("{} stopped", self.name(peer)));
                 let error = help.into_iter().fold(error, Error::help);
+                let error = cause.into_iter().fold(error, Error::with_cause);
+                let error = sink.into_iter().fold(error, Error::of_sink);
                 let error = if external { error.external() } else { error };
                 // a peer's failure counts even after this process has ended cleanly: the run continues until all have
                 self.update(|state| {

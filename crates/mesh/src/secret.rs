@@ -1,7 +1,7 @@
 //! The secret that the processes of one execution share.
 
 use highwater_core::error::{Error, Result};
-use highwater_format::text;
+use highwater_core::text;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use std::fmt;
@@ -41,7 +41,7 @@ impl Secret {
             let place = format!("mesh secret {}", file.display());
             let bytes = std::fs::read(file)
                 .map_err(|error| Error::invalid(format!("cannot read it: {error}")).within(&place).caused_by(error))?;
-            let text = text::decode(bytes).map_err(|_| Error::invalid("it is not a text in UTF-8").within(&place))?;
+            let text = text::decode(&bytes).map_err(|error| error.within(&place))?;
             return Self::parse(&text).map(Some).map_err(|error| error.within(&place));
         }
         match std::env::var(SECRET_ENV) {

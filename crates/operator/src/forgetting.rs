@@ -5,14 +5,14 @@
 //! its snapshot without these keys. State: the inner operator's, and the time at which each key is due. A delta has, in the order in which
 //! they happened, the inner operator's deltas, the times that changed, and the keys that were forgotten.
 
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::FastMap;
 use crate::rows::waiting::Waiting;
 use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
-use highwater_core::batch::changes::{consolidated, negated, weights, with_unit_weights};
+use highwater_core::batch::changes::{negated, weights, with_unit_weights};
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{Batch, batch_of, bytes_of, event_time_type, from_arrow, take_rows, with_types};
 use highwater_core::error::Result;
@@ -30,34 +30,6 @@ pub const FORGET_AT: &str = "forget at";
 
 /// The time of a key that has none yet.
 const UNSET: Micros = Micros::MAX;
-
-/// The way in which a step that forgets applies the changes of an epoch. It drops the retractions of rows that it does not have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ChangeOrder {
-    /// Their sum, as a retraction may be of a row of the same epoch.
-    Net,
-    /// First the retractions, which are all of older rows. So an update renews or restores its row even if it changes no value.
-    RetractionsFirst,
-}
-
-impl ChangeOrder {
-    /// `changes` as consolidated batches, to be applied one after the other.
-    pub(crate) fn arrange(self, changes: &[Batch], schema: &SchemaRef) -> Result<Vec<Batch>> {
-        if self == ChangeOrder::Net {
-            return Ok(vec![consolidated(changes, schema)?]);
-        }
-        let part = |sign: i64| {
-            consolidated(&changes.iter().map(|rows| with_sign(rows, sign)).collect::<Result<Vec<_>>>()?, schema)
-        };
-        Ok(vec![part(-1)?, part(1)?])
-    }
-}
-
-/// The `changes` whose weights have this `sign`.
-pub(crate) fn with_sign(changes: &Batch, sign: i64) -> Result<Batch> {
-    let chosen = (0..).zip(weights(changes)).filter(|(_, weight)| weight.signum() == sign);
-    take_rows(changes, chosen.map(|(row, _)| row).collect())
-}
 
 /// The `changes` of an epoch, which are in order, as the retractions of older rows and the additions after them. Unlike their sum, these
 /// have a row that was retracted and added again.

@@ -1,6 +1,7 @@
 //! Containers of rows, in which operators keep their state.
 
 pub mod batch_buffer;
+pub mod change_order;
 pub(crate) mod encoded_changes;
 pub(crate) mod equality;
 pub(crate) mod free_list;

@@ -1,9 +1,9 @@
 //! The keys and timers of a step whose state is on disk, as its declared [`Access`] defines them. The runtime does the reading and writing.
 
 use crate::aggregate::expiring;
-use crate::aggregate::panes::event_times;
 use crate::changes::changelog;
 use crate::construction::{merges_rows_directly, operator_of};
+use crate::event_time::event_times;
 use crate::forgetting::FORGET_AT;
 use crate::join::{as_of, bounded_join, window_join};
 use crate::ordered::keyed_function;

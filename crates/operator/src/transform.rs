@@ -6,12 +6,12 @@ mod hoist;
 
 pub use highwater_core::batch::with_weight;
 
-use crate::aggregate::panes::{event_times, pane_runs};
+use crate::aggregate::panes::pane_runs;
+use crate::event_time::event_times;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, ListArray, TimestampMicrosecondArray, UInt32Array};
 use arrow::compute::{FilterBuilder, take};
 use arrow::datatypes::{Schema, SchemaRef};
-use highwater_core::batch::WEIGHT;
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
+use highwater_core::batch::{BATCH_ROWS, Batch, WEIGHT, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::{Expr, allowance};
 use highwater_plan::operator::{Operator, Output};

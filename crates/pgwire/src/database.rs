@@ -9,31 +9,12 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
 use arrow::ipc::reader::StreamReader;
 use futures_util::StreamExt;
+use highwater_core::error::Cause;
 use highwater_core::time::Clock;
 use std::sync::Arc;
 
 /// The database that tools connect to in order to list the others. It is empty, unless a pipeline has this name.
 const MAINTENANCE_DATABASE: &str = "postgres";
-
-/// The SQLSTATE for a kind of problem and words of its message. The first match wins.
-const CODES: &[(&str, &str, &str)] = &[
-    ("invalid", "unknown column", code::UNDEFINED_COLUMN),
-    ("invalid", "unknown table", code::UNDEFINED_TABLE),
-    ("invalid", "no materialized views", code::UNDEFINED_TABLE),
-    ("invalid", "unknown function", code::UNDEFINED_FUNCTION),
-    ("invalid", "is ambiguous", code::AMBIGUOUS_COLUMN),
-    ("invalid", "must appear in GROUP BY", code::GROUPING_ERROR),
-    ("invalid", ", found ", code::SYNTAX_ERROR),
-    ("invalid", "supported", code::FEATURE_NOT_SUPPORTED),
-    ("invalid", " are sent", code::PROGRAM_LIMIT_EXCEEDED),
-    ("invalid", "", code::SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION),
-    ("data", "Divide by zero", code::DIVISION_BY_ZERO),
-    ("data", "Cannot cast string", code::INVALID_TEXT_REPRESENTATION),
-    ("data", "", code::DATA_EXCEPTION),
-    ("not_found", "", code::INVALID_CATALOG_NAME),
-    ("unavailable", "needs too much memory", code::OUT_OF_MEMORY),
-    ("unavailable", "", code::OBJECT_NOT_IN_PREREQUISITE_STATE),
-];
 
 /// The database of a connection.
 pub struct Database {
@@ -157,12 +138,33 @@ fn unavailable(cause: impl std::fmt::Display) -> SqlError {
         .hint("try again, or look at `highwater status`")
 }
 
+/// The SQLSTATE of a problem of this `kind`. Arrow's errors have no cause, so two of them go by its words in the `message`.
+fn code_of(kind: &str, cause: Option<Cause>, message: &str) -> &'static str {
+    match (kind, cause) {
+        (_, Some(Cause::Syntax)) => code::SYNTAX_ERROR,
+        (_, Some(Cause::Unsupported)) => code::FEATURE_NOT_SUPPORTED,
+        (_, Some(Cause::UnknownTable)) => code::UNDEFINED_TABLE,
+        (_, Some(Cause::UnknownColumn)) => code::UNDEFINED_COLUMN,
+        (_, Some(Cause::UnknownFunction)) => code::UNDEFINED_FUNCTION,
+        (_, Some(Cause::AmbiguousColumn)) => code::AMBIGUOUS_COLUMN,
+        (_, Some(Cause::UngroupedColumn)) => code::GROUPING_ERROR,
+        (_, Some(Cause::AnswerTooLarge)) => code::PROGRAM_LIMIT_EXCEEDED,
+        (_, Some(Cause::QueryMemory)) => code::OUT_OF_MEMORY,
+        ("invalid", _) => code::SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION,
+        ("data", _) if message.contains("Divide by zero") => code::DIVISION_BY_ZERO,
+        ("data", _) if message.contains("Cannot cast string") => code::INVALID_TEXT_REPRESENTATION,
+        ("data", _) => code::DATA_EXCEPTION,
+        ("not_found", _) => code::INVALID_CATALOG_NAME,
+        ("unavailable", _) => code::OBJECT_NOT_IN_PREREQUISITE_STATE,
+        _ => code::INTERNAL_ERROR,
+    }
+}
+
 fn error_of(error: QueryError, query: &Translation) -> SqlError {
     match error {
         QueryError::Unanswered(cause) => unavailable(cause),
-        QueryError::Failed { kind, message, help, position } => {
-            let found = CODES.iter().find(|(title, words, _)| kind == *title && message.contains(words));
-            let error = SqlError::new(found.map_or(code::INTERNAL_ERROR, |(.., code)| code), message);
+        QueryError::Failed { kind, cause, message, help, position } => {
+            let error = SqlError::new(code_of(&kind, cause, &message), message);
             SqlError { hint: help, ..error }.at(position.map_or(0, |(line, column)| query.position(line, column)))
         }
     }

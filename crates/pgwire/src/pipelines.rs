@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use highwater_core::error::Cause;
 use highwater_core::time::Clock;
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +75,8 @@ pub enum QueryError {
     Failed {
         /// The kind of the problem, as the server's API names it.
         kind: String,
+        /// The particular reason, if it has one.
+        cause: Option<Cause>,
         /// The message, with its places.
         message: String,
         /// Advice.

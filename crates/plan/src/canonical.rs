@@ -4,7 +4,6 @@
 //! text of a plan, the name or number of a step, or the index of a column. Expressions are encoded in `expr/canonical.rs`, because only
 //! that folder names DataFusion.
 
-pub(crate) mod actions;
 pub(crate) mod literals;
 pub(crate) mod types;
 

@@ -35,7 +35,7 @@ pub use aggregate::{Accumulate, AggregateFunction};
 pub use comparison::Comparison;
 pub use equalities::AllowedValues;
 pub use exact::of_frame;
-pub use failures::{GUARD_ADVICE, first_failure};
+pub use failures::first_failure;
 pub use frames::{Frame, FrameCall, FrameFunction, FrameStart, Totals};
 pub use function::{ScalarFunction, missing_field};
 pub use groups::Groups;

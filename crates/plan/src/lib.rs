@@ -6,6 +6,7 @@
 mod algorithms;
 mod calls;
 mod canonical;
+mod canonical_actions;
 mod captions;
 mod choices;
 mod collections;
@@ -66,6 +67,7 @@ pub use connectors::{Connectors, NoConnectors, Offline};
 pub use earliest::EarliestStep;
 pub use expiry::Expiry;
 pub use failing_rows::LeavingOut;
+pub use fingerprint::is_comparable_fingerprint;
 pub use forgotten_rows::ForgottenRows;
 pub use grouping_sets::{GroupingSets, SetKey};
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
@@ -74,7 +76,7 @@ pub use join::{
 };
 pub use keys::{may_move_keys, net_changes_for};
 pub use legacy::identity::Identity;
-pub use legacy::rules::{Old, Revision, Rules};
+pub use legacy::rules::{Fallback, Old, RetiredSetting, Revision, Rules};
 pub use lineage::{Lineage, Trace};
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
 pub use omissions::Omissions;
@@ -140,6 +142,8 @@ pub struct Plan {
     pub view_reads: std::collections::BTreeMap<String, shared_views::ViewRead>,
     /// Translates queries of the plan's materialized views. None in a plan that cannot have any.
     pub view_planner: Option<&'static dyn ViewPlanner>,
+    /// If it resumes a checkpoint without descriptors: the plan by the rules that wrote that checkpoint, which describes its states.
+    pub original: Option<Arc<Plan>>,
 }
 
 /// Settings of a pipeline, as `SET` and `--set` change them.
@@ -173,8 +177,6 @@ pub struct Settings {
     pub memory_limit: Option<u64>,
     /// State that each process keeps in memory before it spills to disk, in bytes. None: a quarter of the memory limit.
     pub state_memory: Option<u64>,
-    /// The rules that the definition demands for all queries. None: see [`Plan::choices`].
-    pub plan_revision: Option<Revision>,
     /// Flink's `table.exec.state.ttl`: see [`Expiry::Forget`]. None: state is kept.
     pub forget_after: Option<Duration>,
     /// True if the rows of a sink's key are not kept although the key is not proven unique, unless the INSERT says `ON CONFLICT`.
@@ -185,8 +187,6 @@ pub struct Settings {
     pub expression_errors: ExpressionErrors,
     /// True if comparisons with `now()` follow the clock in all queries, and not only in the materialized views that no INSERT reads.
     pub temporal_filters: bool,
-    /// True if tables without declared columns get the types that 0.3.0 inferred.
-    pub legacy_inference: bool,
     /// The number of records from which columns are inferred, if it is not the default.
     pub inference_sample: Option<usize>,
     /// The file with the packages that Python must have, relative to the definition.
@@ -247,13 +247,11 @@ impl Default for Settings {
             unbounded_state: false,
             memory_limit: None,
             state_memory: None,
-            plan_revision: None,
             forget_after: None,
             trusts_sink_keys: false,
             fires_early: false,
             expression_errors: ExpressionErrors::Fail,
             temporal_filters: false,
-            legacy_inference: false,
             inference_sample: None,
             python_requirements: None,
             sink_backlog: Some(Duration::from_secs(5 * 60)),

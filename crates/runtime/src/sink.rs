@@ -56,12 +56,12 @@ pub fn sink<'scope>(
     let writes = !step.sink.single() || scope.index() == 0;
     let (number, count) = if step.sink.single() { (0, 1) } else { (scope.index(), scope.peers()) };
     let target = Arc::clone(&step.sink);
-    let place = format!("table \"{}\"", step.table);
+    let table = step.table.clone();
     let mut unopened = writes.then_some(move |local: &Local| {
         let opened = target.open(number, count, &local.context);
-        let mut shard = opened.map_err(|error| local.control.fail(error.within(&place))).ok()?;
+        let mut shard = opened.map_err(|error| local.control.fail(error.within_sink(&table))).ok()?;
         if local.beginning().skip_refused {
-            shard.skip_refused(skipped::on_skip(local, site.id, format!("{place}, shard {number}")));
+            shard.skip_refused(skipped::on_skip(local, site.id, format!("table \"{table}\", shard {number}")));
         }
         Some(shard)
     });
@@ -88,7 +88,7 @@ pub fn sink<'scope>(
             shard = shard.take().or_else(|| open_when_live(&site.local));
             let fail = |error: Error| match closed_by_reader(&error) {
                 true => site.local.control.stop(),
-                false => site.fail(error.within(format!("table \"{table}\""))),
+                false => site.fail(error.within_sink(&table)),
             };
             batches.for_each(|_, packet| {
                 if site.local.control.failed() {

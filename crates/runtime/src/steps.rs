@@ -31,9 +31,8 @@ use crate::exchange::{Packet, Router};
 use crate::metrics::{Busy, StepCounters};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::expr::GUARD_ADVICE;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{ExpressionErrors, Route, StepId, generated_names};
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -95,16 +94,20 @@ impl Site {
             .filter(|_| is_of_a_row)
             .find_map(|locate| locate(self.id, &error));
         let has_bad_records = self.local.plan.settings.expression_errors == ExpressionErrors::BadRecord;
-        let error = match has_bad_records && error.advice() == Some(GUARD_ADVICE) {
-            true => error.help(
+        let is_out_of_reach = has_bad_records && error.cause() == Some(Cause::FailedExpression);
+        let error = if is_out_of_reach {
+            error.help(
                 "'bad_record' needs a table with 'on_error', and does not reach ON, patterns and recursions: guard it with TRY_CAST or \
                  NULLIF, or SET 'expression_errors' to 'null'",
-            ),
-            false => error,
+            )
+        } else {
+            error
         };
+
         let Some(Located { place, record }) = located else { return self.local.control.fail(error) };
-        let needs_option = record.is_some()
-            && error.advice().is_some_and(|advice| advice.contains("'bad_record'") && !advice.contains("'on_error'"));
+        let advises_bad_record =
+            !is_out_of_reach && matches!(error.cause(), Some(Cause::FailedExpression | Cause::FailedCall));
+        let needs_option = advises_bad_record && record.is_some();
         let by_option = needs_option.then_some("with 'bad_record', the table's 'on_error' handles such records");
         self.local.control.fail(self.local.advise_skip(error.within(place), by_option, record));
     }

@@ -21,7 +21,7 @@ use crate::materialized::view_store::ViewStore;
 use crate::process::budget::Budget;
 use crate::process::control::RunControl;
 use arrow::datatypes::Schema;
-use highwater_core::error::{Error, Result, nearest};
+use highwater_core::error::{Cause, Error, Result, nearest};
 use highwater_core::time::Clock;
 use highwater_plan::views::{QueryOptions, ViewPlanner};
 use highwater_plan::{Connectors, NoConnectors};
@@ -146,6 +146,7 @@ impl Views {
     fn expect_views(&self) -> Result<()> {
         match self.list().is_empty() {
             true => Err(Error::invalid("the pipeline has no materialized views")
+                .with_cause(Cause::UnknownTable)
                 .help("declare one: CREATE MATERIALIZED VIEW name AS SELECT …")),
             false => Ok(()),
         }

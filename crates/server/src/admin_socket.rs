@@ -39,7 +39,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures_util::future::join_all;
 use highwater_core::batch::{Batch, from_arrow};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_core::tasks::local_runtime_with_stack;
 use highwater_core::time::format_micros;
 use highwater_pgwire::ResultKind;
@@ -102,7 +102,7 @@ pub struct ArrowQuery {
     pub wanted: ResultKind,
     /// A SELECT over the materialized views.
     pub sql: String,
-    /// The settings of the client. Nodes before 0.4.0 neither send nor read them.
+    /// The settings of the client.
     #[serde(default)]
     pub options: QueryOptions,
 }
@@ -326,9 +326,9 @@ fn arrow_stream(rows: &Batch) -> Result<Vec<u8>> {
 fn check_rows(rows: usize) -> Result<()> {
     if rows > ROWS_MAX {
         let message = format!("the answer has {rows} rows or more, and at most {ROWS_MAX} are sent");
-        return Err(
-            Error::invalid(message).help("add a WHERE or a LIMIT, or subscribe, which gives rows piece by piece")
-        );
+        return Err(Error::invalid(message)
+            .with_cause(Cause::AnswerTooLarge)
+            .help("add a WHERE or a LIMIT, or subscribe, which gives rows piece by piece"));
     }
     Ok(())
 }
@@ -337,7 +337,9 @@ fn check_arrow_bytes(bytes: usize) -> Result<()> {
     if bytes > ARROW_BYTES_MAX {
         let [mebibytes, limit] = [bytes, ARROW_BYTES_MAX].map(|bytes| bytes.div_ceil(1 << 20));
         let message = format!("the answer has {mebibytes} MiB or more, and at most {limit} are sent");
-        return Err(Error::invalid(message).help("add a WHERE or a LIMIT, or select fewer columns"));
+        return Err(Error::invalid(message)
+            .with_cause(Cause::AnswerTooLarge)
+            .help("add a WHERE or a LIMIT, or select fewer columns"));
     }
     Ok(())
 }

@@ -30,12 +30,9 @@ use crate::http::{JSON, Json, JsonRequest, PROBLEM, Parameters, blocking};
 use crate::model::audit::Caller;
 use crate::model::view::{Details, Summary};
 use crate::model::vocabulary::LazyVocabulary;
-use crate::monitor::history;
-use crate::monitor::readiness;
-use crate::monitor::retained_logs;
-use crate::node::Server;
+use crate::monitor::{history, readiness, retained_logs};
 use crate::node::output::Chunk;
-use crate::node::peers;
+use crate::node::{Server, peers};
 use crate::problem::Problem;
 use crate::request::repair::{RepairReport, RepairRequest};
 use crate::request::{Change, StopOptions};
@@ -48,7 +45,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router, middleware};
 use futures_util::stream;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
 use serde::Deserialize;
 use std::net::TcpListener;
@@ -306,7 +303,8 @@ fn describe_common_parts(description: &mut openapi::OpenApi) {
 }
 
 async fn not_found(received: Received) -> Failure {
-    let error = Error::new(ErrorKind::NotFound, format!("there is nothing at {}", received.uri().path()));
+    let error = Error::new(ErrorKind::NotFound, format!("there is nothing at {}", received.uri().path()))
+        .with_cause(Cause::UnknownRoute);
     error.help("/api/v1/openapi.json describes what there is").into()
 }
 

@@ -87,7 +87,7 @@ impl Pipelines for ClusterPipelines {
         time_zone: &'a str,
     ) -> BoxFuture<'a, Result<ChangeStream, QueryError>> {
         Box::pin(async move {
-            // nodes before 0.4.0 refuse unknown fields in the body
+            // The time zone is in the path, because a node refuses the fields of a body that it does not know.
             let time_zone: String = form_urlencoded::byte_serialize(time_zone.as_bytes()).collect();
             let path = format!("/changes?postgres_time_zone={time_zone}");
             let body = self.post(pipeline, &path, SubscriptionQuery { sql: sql.to_owned() }).await?;
@@ -137,7 +137,13 @@ async fn next_change((mut body, mut buffer): Lines) -> Result<Option<(Change, Li
 
 fn failed(problem: Problem) -> QueryError {
     let position = problem.place.map(|place| (place.line as u64, place.column as u64));
-    QueryError::Failed { kind: problem.title, message: problem.detail, help: problem.help, position }
+    QueryError::Failed {
+        kind: problem.title,
+        cause: problem.cause,
+        message: problem.detail,
+        help: problem.help,
+        position,
+    }
 }
 
 fn unanswered(cause: impl Display) -> QueryError {

@@ -1,6 +1,6 @@
 //! API errors: problem details (RFC 9457) with the same messages as on the command line.
 
-use highwater_core::error::{Error, ErrorKind, Excerpt};
+use highwater_core::error::{Cause, Error, ErrorKind, Excerpt};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -23,6 +23,13 @@ pub struct Problem {
     /// Further mistakes in the same definition
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also: Vec<Mistake>,
+    /// The particular reason, for some problems: `{"type": "unknown_column"}`. Unlike the texts, its names do not change
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub cause: Option<Cause>,
+    /// The sink table that the problem is about
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sink: Option<String>,
 }
 
 /// Another mistake in a definition.
@@ -98,7 +105,16 @@ impl Problem {
         let (_, title, status) = TITLES.iter().find(|(kind, ..)| *kind == error.kind()).unwrap_or(&TITLES[0]);
         let mut diagnostics = error.each().map(Mistake::of);
         let Mistake { detail, help, place } = diagnostics.next().expect("an error is one of its mistakes");
-        Problem { title: (*title).to_owned(), status: *status, detail, help, place, also: diagnostics.collect() }
+        Problem {
+            title: (*title).to_owned(),
+            status: *status,
+            detail,
+            help,
+            place,
+            also: diagnostics.collect(),
+            cause: error.cause(),
+            sink: error.sink().map(str::to_owned),
+        }
     }
 
     /// This problem with another HTTP status.
@@ -110,8 +126,10 @@ impl Problem {
     pub fn into_error(self) -> Error {
         let kind =
             TITLES.iter().find(|(_, title, _)| *title == self.title).map_or(ErrorKind::Internal, |found| found.0);
-        let first = Mistake { detail: self.detail, help: self.help, place: self.place };
-        let errors = std::iter::once(first).chain(self.also).map(|diagnostic| diagnostic.into_error(kind));
+        let first = Mistake { detail: self.detail, help: self.help, place: self.place }.into_error(kind);
+        let first = self.cause.into_iter().fold(first, Error::with_cause);
+        let first = self.sink.into_iter().fold(first, Error::of_sink);
+        let errors = std::iter::once(first).chain(self.also.into_iter().map(|mistake| mistake.into_error(kind)));
         Error::join(errors.collect()).expect("there is at least one")
     }
 
@@ -146,5 +164,16 @@ mod tests {
         assert_eq!(report(&sent.clone().into_error(), false), report(&error, false));
         let renamed = sent.renamed("/x/p.sql", "p.sql");
         assert_eq!(renamed.place.unwrap().file, "p.sql");
+    }
+
+    #[test]
+    fn cause_survives_json_and_an_unknown_one_is_read() {
+        let cause = Cause::RefusedRecords { checkpoint: 7 };
+        let mut json =
+            serde_json::to_value(Problem::of(&Error::data("no").with_cause(cause).within_sink("t"))).unwrap();
+        let read = |json: &serde_json::Value| Problem::deserialize(json).unwrap().into_error();
+        assert_eq!((read(&json).cause(), read(&json).sink()), (Some(cause), Some("t")));
+        json["cause"] = serde_json::json!({ "type": "of_a_later_release", "rows": 1 });
+        assert_eq!(read(&json).cause(), Some(Cause::Other));
     }
 }

@@ -2,8 +2,8 @@
 
 use highwater_core::access::TOKEN_PREFIX;
 use highwater_core::error::{Error, Result};
+use highwater_core::text;
 use highwater_core::tls::reload::Reloading;
-use highwater_format::text;
 use highwater_runtime::mesh::Secret;
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -112,9 +112,11 @@ pub fn issue(file: &Path, principal: &Principal) -> Result<String> {
 }
 
 fn read(file: &Path) -> Result<Vec<(Principal, blake3::Hash)>> {
-    let text = std::fs::read(file).map_err(|error| Error::invalid(error.to_string())).and_then(text::decode);
-    let help = format!("`highwater server token NAME --role ROLE --tokens {}` adds a line", file.display());
-    text.and_then(|text| parse(&text)).map_err(|error| error.within(file.display().to_string()).help(help))
+    let add = format!("`highwater server token NAME --role ROLE --tokens {}` adds a line", file.display());
+    let bytes = std::fs::read(file).map_err(|error| Error::invalid(error.to_string()).help(&add));
+    let text = bytes.and_then(|bytes| text::decode(&bytes));
+    let tokens = text.and_then(|text| parse(&text).map_err(|error| error.help(&add)));
+    tokens.map_err(|error| error.within(file.display().to_string()))
 }
 
 /// Errors never quote a line, into which a user may have pasted the token itself.

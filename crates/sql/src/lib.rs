@@ -25,7 +25,6 @@ mod describe;
 pub mod fragment;
 pub mod graph;
 mod join_order;
-mod legacy;
 mod names;
 mod planner;
 mod queries;
@@ -46,7 +45,6 @@ pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, fu
 pub use describe::inferred::{avro_columns, json_columns, schema_columns};
 pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
 pub use highwater_plan::views::ViewQuery;
-pub use legacy::api::{has_decimals, plan_with_doubles, sets_revision};
 pub use names::tables::table_of_source;
 pub use select::{declared_columns, plan_select, with_prelude};
 pub use session::functions::{CompiledFunctions, compile_functions};
@@ -70,7 +68,6 @@ use names::values::compile;
 use session::mirror_dependents::Dependents;
 use session::schema_inference::{SharedSamples, plan_with_samples};
 use session::steps::nothing_written;
-use session::temporal_filters::{Attempt, plan_with_fallback};
 use session::upstream_views::{upstream_names, with_view_reads};
 use session::{Session, mirrors};
 use sqlparser::ast::Spanned;
@@ -192,7 +189,7 @@ fn planned(
     connectors: &dyn Connectors,
 ) -> Result<Script> {
     let (mut script, warning) = plan_with_samples(&choices.columns, &|samples| {
-        plan_with_fallback(&|attempt| plan_statements(text, scope, overrides, choices, connectors, samples, attempt))
+        plan_statements(text, scope, overrides, choices, connectors, samples)
     })?;
     if let Some(plan) = &mut script.plan {
         plan.choices.has_new_columns |=
@@ -209,7 +206,6 @@ fn plan_statements(
     choices: &Choices,
     connectors: &dyn Connectors,
     samples: &SharedSamples,
-    attempt: &mut Attempt,
 ) -> Result<Script> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
@@ -231,7 +227,7 @@ fn plan_statements(
     let mut wrong = session.set(&statements, overrides);
     let statements = session.prepare_old_rules(statements, mode, connectors);
     session.declare_upstream_views(&upstream, connectors);
-    session.find_clock_views(&statements, attempt);
+    session.find_clock_views(&statements);
     let mut inserts = Vec::new();
     let mut explains = Vec::new();
     // Number of the next SELECT without an INSERT: each prints to a table of its own.
@@ -255,7 +251,7 @@ fn plan_statements(
         session.catalog.set_rules(session.rules_of(&statement.kind, printed));
         session.choose_meaning_of_clock(&statement.kind);
         session.check_lookup_hints(&statement.kind);
-        session.warn_of_other_types(&statement.kind, start);
+        session.warn_of_joined_documents(&statement.kind, start);
         let declared_name = statement.kind.declared_name();
         let outcome = match statement.kind {
             Kind::Set { .. } | Kind::CreateMirror(_) => Ok(()),
@@ -290,7 +286,6 @@ fn plan_statements(
             session.broken.extend(declared_name.filter(|name| !session.is_declared(name)));
         }
     }
-    inserts.retain(|query| attempt.only.as_ref().is_none_or(|view| query.table.name == *view));
     let mut plan = None;
     if !inserts.is_empty() {
         let planned = dependents.plan_steps(inserts, &mut session, connectors);

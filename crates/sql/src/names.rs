@@ -9,6 +9,7 @@ pub(crate) mod catalog;
 pub(crate) mod error_texts;
 pub(crate) mod errors;
 pub(crate) mod from;
+mod legacy;
 pub(crate) mod nodes;
 pub(crate) mod probes;
 pub(crate) mod rephrase;

@@ -11,6 +11,7 @@ mod analytic;
 mod collect;
 mod extensions;
 mod joins;
+mod legacy;
 mod order;
 mod requirements;
 mod rows;
@@ -37,9 +38,8 @@ use datafusion_expr::logical_plan::{Distinct, EmptyRelation, LogicalPlan, Union}
 use highwater_connector::{self as connector, CONNECTOR};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
-use highwater_plan::Steps;
 use highwater_plan::shared_views::OwnView;
-use highwater_plan::{Action, Emit, Input, JoinScope, Plan, Rules, Step, StepId};
+use highwater_plan::{Action, Emit, Input, JoinScope, Plan, Rules, Step, StepId, Steps};
 use joins::lookup::LookupTable;
 pub(crate) use joins::lookup::collect_lookups;
 pub(crate) use joins::movable::{JoinNotes, JoinedRows};
@@ -64,7 +64,7 @@ use windows::late::PLACE;
 pub(crate) struct Query {
     /// The optimised plan; its columns are those of the table, in type and order.
     pub plan: LogicalPlan,
-    /// The plan to try if that one is refused. The two differ in whether EMIT CHANGES applies to their windows.
+    /// For a restored query that waits for its windows despite EMIT CHANGES: the plan to try if that one is refused.
     pub fallback: Option<LogicalPlan>,
     /// The table that takes its rows.
     pub table: Rc<connector::Table>,
@@ -443,10 +443,10 @@ impl<'a> Planner<'a> {
             LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row, schema }) => {
                 self.values(Arc::new(schema.as_arrow().clone()), &vec![Vec::new(); usize::from(*produce_one_row)])
             }
-            LogicalPlan::Subquery(_) => Err(Error::invalid("this subquery after LATERAL is not supported").help(
+            LogicalPlan::Subquery(_) => Err(Error::unsupported("this subquery after LATERAL is not supported").help(
                 "use the outer query's columns only in equalities in the subquery's WHERE, or write it as a JOIN",
             )),
-            other => Err(Error::invalid(format!("not yet supported: {}", other.display()))),
+            other => Err(Error::unsupported(format!("not yet supported: {}", other.display()))),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod deep_views;
 mod failing_expr;
+mod legacy;
 pub(crate) mod plan_passes;
 mod syntax_passes;
 

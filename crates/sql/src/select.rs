@@ -1,6 +1,5 @@
 //! A script that ends with a SELECT over tables that end. Its result is that of a [query of views](crate::view_query).
 
-use crate::planner::tables::emit::is_unbounded_input;
 use crate::session::Session;
 use crate::session::schema_inference::{SharedSamples, plan_with_samples};
 use crate::text::dialect::normal;
@@ -9,7 +8,7 @@ use crate::text::written::written_name;
 use crate::text::{EmitClause, Kind, Statement, include, nesting, statements};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{CONNECTOR, OptionText, memory};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::views::ViewQuery;
 use std::collections::BTreeMap;
@@ -111,8 +110,9 @@ fn planned(
                     return Err(text.error_at(error.help("leave out EMIT, ALLOWED LATENESS and LATE INTO"), start));
                 }
                 let plan = |emit_final| session.plan_ad_hoc(&select.query, start, connectors, |_| Ok(()), emit_final);
-                let planned =
-                    plan(true).or_else(|error| if is_unbounded_input(&error) { plan(false) } else { Err(error) });
+                let planned = plan(true).or_else(|error| {
+                    if error.cause() == Some(Cause::UnboundedInput) { plan(false) } else { Err(error) }
+                });
                 return Ok(planned?.query);
             }
             _ => {

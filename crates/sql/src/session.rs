@@ -6,6 +6,7 @@ mod copies;
 mod emit_changes;
 pub(crate) mod functions;
 pub(crate) mod inserts;
+mod legacy;
 pub(crate) mod mirror_dependents;
 pub(crate) mod mirrors;
 pub(crate) mod offline;
@@ -208,11 +209,6 @@ impl<'a> Session<'a> {
 
     /// Plans the statements to come by the present settings.
     pub fn follow_settings(&mut self) {
-        if let Some(rules) = self.choices.oldest().demanded_by(&self.settings) {
-            self.choices.rules = rules;
-            self.choices.queries.clear();
-            self.choices.relations.clear();
-        }
         self.catalog.wants_temporal_filters = self.settings.temporal_filters;
         self.catalog.follows_clock_everywhere = self.given_setting("temporal_filters") == Some("all");
         self.catalog.failures_are_null = self.settings.expression_errors == ExpressionErrors::Null;

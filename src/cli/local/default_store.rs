@@ -4,7 +4,7 @@
 
 use crate::cli::xdg_folder;
 use highwater_connector::{Owner, Recovery};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_core::private;
 use highwater_plan::{Plan, SinkStep, SourceStep};
 use std::os::unix::ffi::OsStrExt;
@@ -25,7 +25,7 @@ pub fn suits(plan: &Plan) -> bool {
 
 /// True if planning has failed with `error` only for lack of a store.
 pub fn is_missed_by(error: &Error) -> bool {
-    error.each().any(|error| error.advice().is_some_and(|advice| advice.contains("SET 'checkpoint_store'")))
+    error.each().any(|error| error.cause() == Some(Cause::NoCheckpointStore))
 }
 
 /// True if, without checkpoints, the next run of `plan` would write its rows again, or a crash would lose rows that were acknowledged.

@@ -2,8 +2,8 @@
 
 use super::default_store;
 use crate::project::variables::with_defaults;
-use crate::resume::planner::Planner;
-pub use crate::resume::planner::all;
+use crate::replanning::Planner;
+pub use crate::replanning::all;
 use crate::resume::{Purpose, plan_for};
 use clap::Args;
 use highwater_builtin::extensions::Extensions;
@@ -11,7 +11,7 @@ use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::unnamed;
 use highwater_core::error::{Error, Result};
-use highwater_format::text;
+use highwater_core::text;
 use highwater_functions::python::preload;
 use highwater_plan::{Choices, Connectors, Offline, Plan, Settings};
 use highwater_runtime::StartFrom;
@@ -249,7 +249,7 @@ pub fn read(file: &Path) -> Result<String> {
     };
     let name = file.display();
     let bytes = bytes.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
-    text::decode(bytes).map_err(|error| error.within(name.to_string()))
+    text::decode(&bytes).map_err(|error| error.within(name.to_string()))
 }
 
 /// Reads a definition. If it is in a project, its variables get their defaults.

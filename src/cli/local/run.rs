@@ -18,7 +18,7 @@ use super::default_store;
 use super::definition::{Definition, Planned, read};
 use super::run::metrics::MetricsArguments;
 use super::run::progress::{Progress, REFRESH, relay};
-use super::run::requested_repairs::{RESTART_REASON, TakenRequests, skip_command};
+use super::run::requested_repairs::{TakenRequests, skip_command};
 use super::run::supervisor::supervise;
 use super::stop;
 use crate::cli::repair_flags::RepairFlags;
@@ -33,7 +33,7 @@ use highwater_checkpoint::log::{Attempt, Order, Origin, Starter};
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::worked::VersionDigest;
 use highwater_connector::Context;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, Epoch, PollInterval, Rewind, SystemClock};
 use highwater_core::tls::Tls;
@@ -624,7 +624,7 @@ fn wait_with_progress(
     let result = result.map_err(explain).and_then(|()| run_control.replan_reason().map_or(Ok(()), Err));
     if !quiet {
         let outcome = match (&result, run_control.stopping()) {
-            (Err(error), _) if error.message() == RESTART_REASON => "paused for a repair",
+            (Err(error), _) if error.cause() == Some(Cause::RepairRequested) => "paused for a repair",
             (Err(error), _) if error.is_replan() => "paused for a migration",
             (Err(_), _) => "failed",
             (_, true) => "stopped",

@@ -5,7 +5,7 @@
 
 use super::definition::Definition;
 use super::run::progress::waiting_rows_text;
-use super::run::requested_repairs::RESTART_REASON;
+use super::run::requested_repairs::restart_for_repair;
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::pipelines;
 use crate::cli::{print_data, print_line, print_note};
@@ -52,7 +52,7 @@ pub struct StopArguments {
     server: ServerArguments,
 }
 
-/// Arguments of `savepoint`.
+/// Arguments of `state save`.
 #[derive(Debug, Args)]
 pub struct SavepointArguments {
     #[command(flatten)]
@@ -173,7 +173,7 @@ pub fn listen(store: &Store, run_control: &Arc<RunControl>, over: &dyn Fn() -> b
         let found = (generation > 0).then(|| StopRequest::find(store, generation));
         let Some(Ok(Some(request))) = found else { continue };
         if RequestedRepairs::is_restart(store, generation) {
-            return run_control.stop_to_replan(Error::replan(RESTART_REASON));
+            return run_control.stop_to_replan(restart_for_repair());
         }
         match request.drain {
             true => run_control.drain(),

@@ -3,10 +3,10 @@
 use super::context::file::{Context, Contexts, local_address};
 use crate::cli::local::definition::read;
 use crate::cli::{print_data, print_styled};
-use clap::{Arg, Args, ValueEnum};
+use clap::{Args, ValueEnum};
 use futures_util::{TryStreamExt, stream};
 use highwater_connector::certificates::is_server_untrusted;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_core::loopback::is_loopback;
 use highwater_core::tasks::local_runtime;
 use highwater_core::terminal::{visible, visible_json, visible_lines};
@@ -33,25 +33,27 @@ const PATIENT_TIMEOUT: Duration = Duration::from_secs(900);
 const UPLOADS_MAX: usize = 4;
 
 /// The advice of an error by which a server shows that it lacks a route or a field.
-pub const OLDER_SERVER: &str = "the server is older than this program, and cannot do that";
+const OLDER_SERVER: &str = "the server is older than this program, and cannot do that";
 
-/// The server to ask, and the format of its answer.
+/// The server to ask.
 #[derive(Debug, Clone, Args)]
-pub struct ServerArguments {
+pub struct ServerChoice {
     /// Address of the server [default: HIGHWATER_SERVER, the current context, or the server on this machine]
     #[arg(long, value_name = "URL", help_heading = "Server")]
     server: Option<String>,
     /// Use a server that was saved with `highwater server context set`
     #[arg(long, value_name = "NAME", conflicts_with = "server", help_heading = "Server")]
     context: Option<String>,
-    /// Output format
-    #[arg(long = "format", alias = "output", value_enum, default_value_t = Output::Text, value_name = "FORMAT")]
-    pub output: Output,
 }
 
-/// Renames the flag of [`ServerArguments::output`] to a hidden `--output`, for a command that defines its own `--format`.
-pub fn only_as_output(flag: Arg) -> Arg {
-    flag.long("output").alias(None).hide(true)
+/// The server to ask, and the format of its answer.
+#[derive(Debug, Clone, Args)]
+pub struct ServerArguments {
+    #[command(flatten)]
+    choice: ServerChoice,
+    /// Output format
+    #[arg(long = "format", value_enum, default_value_t = Output::Text, value_name = "FORMAT")]
+    pub output: Output,
 }
 
 /// A format of answers.
@@ -113,19 +115,10 @@ fn escape_strings(value: &mut Value) {
     }
 }
 
-impl ServerArguments {
-    /// The server at an `address`, or that of a `context`; none without either.
-    pub fn named(address: Option<String>, context: Option<String>) -> Option<Self> {
-        (address.is_some() || context.is_some()).then_some(ServerArguments {
-            server: address,
-            context,
-            output: Output::Text,
-        })
-    }
-
-    /// The server at an `address`, that of a `context`, or else the usual one. The strings in its answers are not escaped.
-    pub fn for_data(address: Option<String>, context: Option<String>) -> Self {
-        ServerArguments { server: address, context, output: Output::Json }
+impl ServerChoice {
+    /// This server, for a command that has formats of its own.
+    pub fn for_text(&self) -> ServerArguments {
+        ServerArguments { choice: self.clone(), output: Output::Text }
     }
 
     /// The address that `--server` gives, or the environment if no option names a server.
@@ -138,6 +131,18 @@ impl ServerArguments {
     /// True if an option or the environment names a server.
     fn is_given(&self) -> bool {
         self.context.is_some() || self.given_address().is_some()
+    }
+}
+
+impl ServerArguments {
+    /// The server at an `address`, or that of a `context`; none without either.
+    pub fn named(address: Option<String>, context: Option<String>) -> Option<Self> {
+        (address.is_some() || context.is_some()).then(|| ServerChoice { server: address, context }.for_text())
+    }
+
+    /// The server at an `address`, that of a `context`, or else the usual one. The strings in its answers are not escaped.
+    pub fn for_data(address: Option<String>, context: Option<String>) -> Self {
+        ServerArguments { choice: ServerChoice { server: address, context }, output: Output::Json }
     }
 
     /// For commands that take a file or a pipeline of a server: the client and the name, if `argument` is a name, no such file exists,
@@ -156,14 +161,14 @@ impl ServerArguments {
 
     /// A client, unless no server is named and none answers at the default address.
     pub fn client_if_any(&self) -> Result<Option<Client>> {
-        Ok(Some(self.client()?).filter(|client| self.is_given() || client.is_reachable()))
+        Ok(Some(self.client()?).filter(|client| self.choice.is_given() || client.is_reachable()))
     }
 
     /// A client for this server. Nothing is sent yet.
     pub fn client(&self) -> Result<Client> {
-        let context = match self.given_address() {
+        let context = match self.choice.given_address() {
             Some(server) => Context { server, ..Context::default() },
-            None => Contexts::read()?.get(self.context.as_deref())?,
+            None => Contexts::read()?.get(self.choice.context.as_deref())?,
         };
         let address = parse_address(&context.server)?;
         let inherited = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
@@ -303,9 +308,6 @@ impl Client {
         self.runtime.block_on(async {
             let query = [("arrow", true.to_string())];
             let response = self.respond(Method::POST, path, &query, Some(body), Some(self.timeout)).await?;
-            if response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/json") {
-                return Err(Error::invalid("the server cannot answer in Arrow's format").help(OLDER_SERVER));
-            }
             Ok(response.bytes().await.map_err(|error| self.failed(&error))?.into())
         })
     }
@@ -386,11 +388,8 @@ impl Client {
         }
         let text = response.text().await.map_err(|error| self.failed(&error))?;
         match serde_json::from_str::<Problem>(&text) {
-            Ok(problem)
-                if ["there is nothing at /api/", "unknown field `"]
-                    .iter()
-                    .any(|words| problem.detail.contains(words)) =>
-            {
+            // A field that the server lacks is reported by serde, which has only its words for that.
+            Ok(problem) if problem.cause == Some(Cause::UnknownRoute) || problem.detail.contains("unknown field `") => {
                 Err(problem.into_error().help(OLDER_SERVER))
             }
             Ok(problem) => Err(problem.into_error()),

@@ -1,7 +1,6 @@
 //! Sends the Python project of a definition to a server, and tells the user what it consists of.
 
 mod exclusions;
-mod gitignore;
 mod selection;
 
 use super::client::Client;
@@ -9,8 +8,7 @@ use crate::cli::print_note;
 use crate::project::manifest::MANIFEST;
 use exclusions::Reason;
 use highwater_core::batch::format_bytes;
-use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_functions::python::Loading;
+use highwater_core::error::{Error, Result};
 use highwater_server::definition::project::{Announced, CHUNK_BYTES, Project, ProjectFile};
 use highwater_sql::Outline;
 use reqwest::Method;
@@ -35,12 +33,7 @@ pub enum Scope {
 /// Uploads what the server lacks of the project of a definition in `folder`. Returns its checksum and its paths, if it has one.
 pub fn send(client: &Client, outline: &Outline, folder: &Path, scope: Scope) -> Result<Option<(String, Vec<String>)>> {
     let is_declared = !outline.listed_files().is_empty() || outline.requirements().is_some();
-    let needs_project = outline.has_python_tables || outline.loading() != Some(Loading::Legacy);
-    if !needs_project && !outline.listed_files().is_empty() {
-        return Err(Error::invalid("'python.files' has no effect with 'python.loading' = 'legacy'")
-            .help("leave out one of the two settings"));
-    }
-    if !(is_declared || (needs_project && uses_folder(outline, folder))) {
+    if !(is_declared || uses_folder(outline, folder)) {
         return Ok(None);
     }
     let mut selection = Selection::of(outline, folder)?;
@@ -52,23 +45,12 @@ pub fn send(client: &Client, outline: &Outline, folder: &Path, scope: Scope) -> 
         && outline.listed_files().is_empty()
         && code.iter().any(|(_, text)| text.contains("__file__"));
     let project = manifest_of(&selection, uses_disk)?;
-    let announced: Announced = match client.send(Method::POST, &["projects"], &project) {
-        Err(error) if error.kind() == ErrorKind::NotFound && !is_declared => {
-            print_note(
-                "warning: the cluster has a server older than 0.4.0, so only the Python files that the definition names are sent",
-            );
-            return Ok(None);
-        }
-        announced => announced?,
-    };
+    let announced: Announced = client.send(Method::POST, &["projects"], &project)?;
     if client.shows_text() {
         print_listing(&selection, &project, &announced.missing);
     }
     print_advice(&selection, outline);
     warn_of_files_from_disk(&selection, &code, uses_disk);
-    if uses_disk && outline.loading().is_none() && outline.has_python_functions {
-        warn_of_copied_data(&selection, &code);
-    }
     upload(client, &selection.root, &project, announced.missing)?;
     Ok(Some((announced.project, project.files.into_keys().collect())))
 }
@@ -153,20 +135,6 @@ fn print_advice(selection: &Selection, outline: &Outline) {
     }
     if outline.requirements().is_none() && selection.folder.join("requirements.txt").is_file() {
         print_note("note: to check the nodes' packages, SET 'python.requirements' = 'requirements.txt'");
-    }
-}
-
-/// Warns that `__file__` leads to copies of the data files. In 0.3.0 it led to the disk, where a function could see their changes.
-fn warn_of_copied_data(selection: &Selection, code: &[(String, String)]) {
-    let data = selection.files.iter().filter(|path| !exclusions::is_code(path));
-    let data: BTreeSet<&str> = data.filter_map(|path| path.file_name()?.to_str()).collect();
-    for (module, code) in code.iter().filter(|(_, code)| code.contains("__file__") && !data.is_empty()) {
-        let named = code.split(['"', '\'', '/']).find(|name| data.contains(*name));
-        let files = named.map_or_else(|| "the data files".to_owned(), |name| format!("'{name}'"));
-        print_note(format!(
-            "warning: through __file__, {module} finds the submitted copy of {files}, and sees no later change on the disk; \
-             SET 'python.loading' = 'legacy' reads the disk as 0.3.0 did, and 'project' ends this warning"
-        ));
     }
 }
 

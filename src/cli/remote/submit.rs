@@ -101,7 +101,7 @@ pub struct LocalFiles {
     missing: Vec<String>,
 }
 
-/// The server's answer, with the list of the Python project for `--output json`.
+/// The server's answer, with the list of the Python project for `--format json`.
 #[derive(Serialize)]
 struct Report<'a, T> {
     #[serde(flatten)]
@@ -200,10 +200,7 @@ pub fn deploy(
 
 /// Puts a refill first among the remedies for the `error` of a `submitted` version, if it is about a table that needs one.
 fn advise_refill(error: Error, submitted: &Summary) -> Error {
-    let text = error.to_string();
-    let needs_refill = |output: &&OutdatedOutput| {
-        output.help.contains("--refill") && text.contains(&format!("was rolled back: table \"{}\"", output.name))
-    };
+    let needs_refill = |output: &&OutdatedOutput| output.needs_refill && error.sink() == Some(&output.name);
     let Some(OutdatedOutput { name, .. }) = submitted.outdated_outputs.iter().find(needs_refill) else { return error };
     let refill = format!(
         "if its key has changed, repeat the command with --refill {name}, which also deletes the rows of other writers"

@@ -4,11 +4,12 @@
 
 use super::format::Format;
 use super::prompt::Prompt;
-use crate::cli::shell::stdin_lines::Lines;
 use crate::cli::{print_error, print_line};
 use highwater_builtin::extensions::Extensions;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::{SAVE_AS_UTF_8, TextEncoding};
 use highwater_sql::{self as sql, Relation, Request};
+use std::io::{BufRead, BufReader, stdin};
 use std::time::Duration;
 
 /// Runs the statements of a shell.
@@ -78,11 +79,18 @@ impl<B: Backend> Repl<B> {
 
     /// Runs the script on standard input, each statement as soon as it arrives.
     pub fn read_script(&mut self) -> Result<()> {
-        let mut lines = Lines::default();
-        while self.is_open()
-            && let Some(line) = lines.next()
-        {
-            self.feed(&line?)?;
+        let mut input = BufReader::new(TextEncoding::default().to_utf8(stdin()));
+        let mut number = 0;
+        while self.is_open() {
+            number += 1;
+            let mut line = Vec::new();
+            let length = input.read_until(b'\n', &mut line);
+            if length.map_err(|error| Error::unavailable(format!("standard input: {error}")))? == 0 {
+                break;
+            }
+            let invalid =
+                |_| Error::invalid(format!("standard input: line {number} is not valid text")).help(SAVE_AS_UTF_8);
+            self.feed(str::from_utf8(&line).map_err(invalid)?)?;
         }
         self.finish()
     }

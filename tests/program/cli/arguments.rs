@@ -42,8 +42,8 @@ fn every_command_is_helped_completed_and_in_the_manual() {
     let commands = commands(folder.path());
     assert!(commands.iter().any(|command| command == "run"), "{commands:?}");
     let scripts = ["bash", "zsh", "fish", "elvish", "powershell"]
-        .map(|shell| (shell, good(folder.path(), &["completions", shell])));
-    good(folder.path(), &["man", "pages"]);
+        .map(|shell| (shell, good(folder.path(), &["dev", "completions", shell])));
+    good(folder.path(), &["dev", "man", "pages"]);
     for command in commands {
         let help = good(folder.path(), &["help", &command]);
         assert!(help.contains("Usage: highwater"), "{command}: {help}");
@@ -53,7 +53,7 @@ fn every_command_is_helped_completed_and_in_the_manual() {
         let page = fs::read_to_string(folder.path().join(format!("pages/highwater-{command}.1"))).unwrap();
         assert!(page.contains(".SH NAME"), "{page}");
     }
-    assert!(good(folder.path(), &["man"]).contains(".TH highwater 1"));
+    assert!(good(folder.path(), &["dev", "man"]).contains(".TH highwater 1"));
 }
 
 /// The flags that the texts of the program's crates name, outside comments and tests.
@@ -100,7 +100,7 @@ fn flags_that_errors_advise_exist_wherever_a_pipeline_runs() {
 #[test]
 fn bash_takes_the_completions() {
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("script"), good(folder.path(), &["completions", "bash"])).unwrap();
+    fs::write(folder.path().join("script"), good(folder.path(), &["dev", "completions", "bash"])).unwrap();
     let asked = "source ./script; COMP_WORDS=(highwater run --metr); COMP_CWORD=2; \
                  _highwater highwater --metr run; printf '%s\\n' \"${COMPREPLY[@]}\"";
     let output = Command::new("bash").args(["-c", asked]).current_dir(folder.path()).output().unwrap();
@@ -138,10 +138,10 @@ fn rows_and_names_do_not_steer_the_terminal() {
     for command in [
         &["run", "changes.sql"][..],
         &["state", "show", "changes.sql"],
-        &["replay", "changes.sql", "--from", "start"],
+        &["state", "replay", "changes.sql", "--from", "start"],
         &["run", "names.sql"],
-        &["explain", "names.sql"],
-        &["tables", "names.sql"],
+        &["show", "plan", "names.sql"],
+        &["show", "tables", "names.sql"],
         &["run", "refused.sql"],
         &["check", "changes.sql", "--log", &filter],
     ] {
@@ -151,7 +151,7 @@ fn rows_and_names_do_not_steer_the_terminal() {
         assert!(!shown.contains(['\x1b', '\r', '\x7f', '\u{9b}', '\u{202e}']), "{command:?}: {shown:?}");
         assert!(!shown.lines().any(|line| line.trim_start().starts_with("ERROR forged")), "{command:?}: {shown:?}");
     }
-    let json = good(folder.path(), &["tables", "names.sql", "--format", "json"]);
+    let json = good(folder.path(), &["show", "tables", "names.sql", "--format", "json"]);
     assert!(json.contains("\x7f\u{9b}\u{202e}"), "a pipe gets the bytes: {json:?}");
 }
 
@@ -161,7 +161,7 @@ fn a_declaration_escapes_the_control_characters_of_inferred_names() {
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
     write("in.json", r#"{"a\u001b\\\"":{"b\u009b":7}}"#);
     write("inferred.sql", "CREATE TABLE t WITH ('connector' = 'file', 'path' = 'in.json', 'format' = 'json');");
-    let declared = good(folder.path(), &["tables", "inferred.sql", "--format", "sql"]);
+    let declared = good(folder.path(), &["show", "tables", "inferred.sql", "--format", "sql"]);
     assert!(declared.contains(r#"U&"a\001B\\""" ROW<U&"b\009B" BIGINT>"#), "{declared:?}");
 
     write("declared.sql", &declared);
@@ -178,11 +178,11 @@ fn a_misspelt_word_is_answered_with_the_right_one() {
         assert!(err.contains(expected), "{err}");
         assert!(!err.contains('\x1b'), "colours are for terminals: {err}");
     };
-    check(&["functons"], "a similar subcommand exists: 'functions'");
+    check(&["show", "functons"], "a similar subcommand exists: 'functions'");
     check(&["shell"], "a similar subcommand exists: 'sql'");
     check(&["run", "p.sql", "--worker", "2"], "a similar argument exists: '--workers'");
-    check(&["explain", "p.sql", "--format", "jsn"], "a similar value exists: 'json'");
-    check(&["functions", "uper"], "did you mean 'upper'?");
+    check(&["show", "plan", "p.sql", "--format", "jsn"], "a similar value exists: 'json'");
+    check(&["show", "functions", "uper"], "did you mean 'upper'?");
 }
 
 #[test]
@@ -218,20 +218,21 @@ unused · table, print · written · p.sql:10:1
  column  type
  a       INT
 ";
-    let found = good(folder.path(), &["tables", "p.sql"]);
+    let found = good(folder.path(), &["show", "tables", "p.sql"]);
     assert_eq!(found, expected);
-    let json: Value = serde_json::from_str(&good(folder.path(), &["tables", "p.sql", "--format", "json"])).unwrap();
+    let json: Value =
+        serde_json::from_str(&good(folder.path(), &["show", "tables", "p.sql", "--format", "json"])).unwrap();
     assert_eq!(json[0]["columns"][3]["computed"], "degrees * 9 / 5 + 32");
     assert_eq!(json[1]["kind"], "view");
     assert_eq!(json[2]["written"], true);
 
-    let found = good(folder.path(), &["functions", "split_w*"]);
+    let found = good(folder.path(), &["show", "functions", "split_w*"]);
     assert!(found.contains("split_words(text)") && found.lines().count() == 2, "{found}");
-    let json: Value = serde_json::from_str(&good(folder.path(), &["functions", "--format", "json"])).unwrap();
+    let json: Value = serde_json::from_str(&good(folder.path(), &["show", "functions", "--format", "json"])).unwrap();
     let names: BTreeSet<&str> = json.as_array().unwrap().iter().map(|one| one["name"].as_str().unwrap()).collect();
     assert!(names.len() > 200 && names.contains("upper") && names.contains("random"), "{names:?}");
     // a word that is in no name
-    assert!(good(folder.path(), &["functions", "white space"]).contains("split_words"));
+    assert!(good(folder.path(), &["show", "functions", "white space"]).contains("split_words"));
 }
 
 #[test]
@@ -269,11 +270,11 @@ fn a_first_pipeline_is_the_same_as_a_graph() {
             let _ = fs::remove_file(folder.path().join(file));
             good(folder.path(), &[&["init", file], arguments].concat());
             // in a graph a topic that is read and one that is written have names of their own
-            good(folder.path(), &["explain", file]).replace("sink topic\n", "sink messages\n")
+            good(folder.path(), &["show", "plan", file]).replace("sink topic\n", "sink messages\n")
         });
         assert_eq!(plans[0], plans[1], "{arguments:?}");
     }
-    let listed = good(folder.path(), &["tables", "p.yaml"]);
+    let listed = good(folder.path(), &["show", "tables", "p.yaml"]);
     assert!(listed.contains(" · table, kafka · read · p.yaml:"), "{listed}");
     let (code, _, err) = call(folder.path(), &["sql", "p.yaml", "-c", "SHOW TABLES"]);
     assert!(code == 2 && err.contains("highwater show tables lists its sources"), "{err}");
@@ -282,7 +283,7 @@ fn a_first_pipeline_is_the_same_as_a_graph() {
 #[test]
 fn a_reader_that_goes_is_no_mistake() {
     let folder = tempfile::tempdir().unwrap();
-    let listed = format!("set -o pipefail; {} functions | head -1", env!("CARGO_BIN_EXE_highwater"));
+    let listed = format!("set -o pipefail; {} show functions | head -1", env!("CARGO_BIN_EXE_highwater"));
     let output = Command::new("bash").args(["-c", &listed]).current_dir(folder.path()).output().unwrap();
     assert_eq!((output.status.code(), String::from_utf8(output.stderr).unwrap().as_str()), (Some(0), ""));
 }
@@ -313,7 +314,8 @@ pub struct Broker {
 impl Broker {
     pub fn start() -> Broker {
         let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
-        let mut child = command.args(["broker", "--listen", "127.0.0.1:0"]).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child =
+            command.args(["dev", "broker", "--listen", "127.0.0.1:0"]).stdout(Stdio::piped()).spawn().unwrap();
         let mut address = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut address).unwrap();
         Broker { child, address: address.trim().to_owned() }
@@ -364,7 +366,7 @@ fn a_first_pipeline_has_the_columns_of_its_topic() {
     good(folder.path(), &["sql", "-c", &produce]);
     for file in ["visits.sql", "visits.yaml"] {
         good(folder.path(), &["init", file, "--kafka", &broker.address, "--topic", "Page-Visits"]);
-        let tables = good(folder.path(), &["tables", file]);
+        let tables = good(folder.path(), &["show", "tables", file]);
         for column in
             ["userId  STRING", "order   BIGINT", "user    BIGINT", "at      TIMESTAMP", "page    ROW<path STRING>"]
         {
@@ -392,17 +394,22 @@ fn a_definition_is_read_however_it_was_saved() {
         let marked = format!("\u{feff}{text}");
         let plain = good(folder.path(), &{
             fs::write(folder.path().join(file), text).unwrap();
-            ["explain", file]
+            ["show", "plan", file]
         });
         for bytes in [marked.clone().into_bytes(), wide(&marked, u16::to_le_bytes), wide(&marked, u16::to_be_bytes)] {
             fs::write(folder.path().join(file), bytes).unwrap();
-            assert_eq!(good(folder.path(), &["explain", file]), plain, "{file}");
+            assert_eq!(good(folder.path(), &["show", "plan", file]), plain, "{file}");
         }
     }
     fs::write(folder.path().join("p.sql"), b"SELECT 1 AS a;\n-- Z\xe4hler\n").unwrap();
     let (code, _, err) = call(folder.path(), &["run", "p.sql"]);
-    assert!(code == 2 && err.contains("p.sql: the text is not UTF-8: line 2 has the byte 0xE4"), "{err}");
+    assert!(code == 2 && err.contains("p.sql: line 2 is not valid UTF-8"), "{err}");
     assert!(err.contains("help: save it as UTF-8"), "{err}");
+
+    // The comment would swallow the second statement.
+    fs::write(folder.path().join("p.sql"), "SELECT 1 AS a;\r-- two\rSELECT 2 AS b;\r").unwrap();
+    let (code, _, err) = call(folder.path(), &["run", "p.sql"]);
+    assert!(code == 2 && err.contains("p.sql:1:") && err.contains("LF or CRLF"), "{err}");
 }
 
 #[test]

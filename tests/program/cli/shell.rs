@@ -278,16 +278,16 @@ INSERT INTO kept SELECT line FROM lines;";
         ),
         (0, &["sql", "p.sql", "-c", "INSERT INTO shown VALUES ('typed')"]),
         (0, &["sql", "p.sql", "-c", "SET 'pipeline.name' = 'copy'", "-c", "SELECT line FROM lines LIMIT 3"]),
-        (0, &["explain", "p.sql"]),
+        (0, &["show", "plan", "p.sql"]),
         (0, &["check", "p.sql"]),
-        (0, &["tables", "p.sql"]),
-        (0, &["functions", "p.sql"]),
+        (0, &["show", "tables", "p.sql"]),
+        (0, &["show", "functions", "p.sql"]),
         (0, &["test", "test.sql"]),
-        (0, &["replay", "p.sql"]),
+        (0, &["state", "replay", "p.sql"]),
         (0, &["state", "ls", "p.sql"]),
         (0, &["state", "ls", "store"]),
         (0, &["state", "show", "p.sql"]),
-        (2, &["verify", "p.sql"]),
+        (2, &["dev", "verify", "p.sql"]),
         (2, &["stop", "p.sql"]),
         (2, &["init", "p.sql"]),
     ];
@@ -398,6 +398,17 @@ fn statements_come_in_whatever_a_shell_writes() {
         let output = shell.wait_with_output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         assert_eq!((text(output.stdout).as_str(), text(output.stderr).as_str()), ("a\n-\nä\n{\"b\":\"b\"}\n", ""));
+    }
+
+    for (bytes, expected) in
+        [(&b"-- one\rSELECT 1;\r"[..], "LF or CRLF"), (b"\nSELECT '\xe4';", "input: line 2 is not")]
+    {
+        let mut command = command(folder.path(), &[]);
+        let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        shell.stdin.take().unwrap().write_all(bytes).unwrap();
+        let output = shell.wait_with_output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && said.contains(expected), "{said}");
     }
 }
 

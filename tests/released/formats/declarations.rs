@@ -8,6 +8,7 @@ use std::path::Path;
 /// the same prefix.
 const SOURCES: &[(&str, &str)] = &[
     ("cluster", "server/src/cluster/record.rs"),
+    ("cluster", "server/src/cluster/record/legacy.rs"),
     ("cluster", "server/src/cluster/contacts.rs"),
     ("cluster", "server/src/problem.rs"),
     ("cluster", "server/src/restarts.rs"),
@@ -17,7 +18,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("log", "checkpoint/src/log.rs"),
     ("time", "core/src/time.rs"),
     ("manifest", "checkpoint/src/manifest.rs"),
-    ("manifest", "checkpoint/src/legacy/digests.rs"),
+    ("manifest", "checkpoint/src/manifest/legacy.rs"),
     ("manifest", "checkpoint/src/sink_keys.rs"),
     ("manifest", "checkpoint/src/spilled.rs"),
     ("manifest", "connector/src/lib.rs"),

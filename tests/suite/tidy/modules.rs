@@ -1,10 +1,12 @@
-//! Holds the order within a crate: of its top-level modules, and of its files.
+//! Holds the order within a crate: neither its top-level modules nor its files import each other in a circle.
+//!
+//! Items that lib.rs defines are the crate's vocabulary, and any module may use them, unless the crate's order is written down.
 
 use super::paths::{NamedPath, named_paths};
-use super::{files_with_text, module_of};
+use super::{CRATES, files_with_text, module_of};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Crates with all their top-level modules in order: each imports only from those before it.
+/// Crates whose top-level modules are stages or layers, so that their order is a decision: each imports only from those before it.
 const ORDERS: &[(&str, &[&str])] = &[
     (
         "sql",
@@ -103,52 +105,117 @@ const ORDERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Modules outside the order of their crate. That of `sql` has old code of each stage.
-const UNORDERED: &[(&str, &str)] = &[("sql", "legacy")];
+/// A path by which one top-level module names an item of another.
+struct Import {
+    /// The file, the line and the path.
+    place: String,
+    from: String,
+    /// None for an item that lib.rs defines.
+    to: Option<String>,
+}
 
-/// The violations of `order` in crate `name`. `files` has the paths and texts of its sources, and may have others.
-fn violations(name: &str, order: &[&str], files: &[(String, String)]) -> Vec<String> {
-    let files = files.iter().map(|(path, text)| (path, module_of(path), text));
+/// The top-level modules of crate `name`, and the imports among them. `files` has the paths and texts of its sources, and may have others.
+fn imports_of(name: &str, files: &[(String, String)]) -> (BTreeSet<String>, Vec<Import>) {
+    let files =
+        files.iter().filter(|(path, _)| path != "src/main.rs").map(|(path, text)| (path, module_of(path), text));
     let (roots, files): (Vec<_>, Vec<_>) =
         files.filter(|(_, module, _)| module[0] == name).partition(|(_, module, _)| module.len() == 1);
     let (_, root, root_text) = &roots[0];
     let root_paths = named_paths(root, root_text);
+    let modules: BTreeSet<String> = files.iter().map(|(_, module, _)| module[1].clone()).collect();
 
-    let modules: BTreeSet<&str> = files.iter().map(|(_, module, _)| module[1].as_str()).collect();
-    let unordered = UNORDERED.iter().filter(|(of, _)| *of == name).map(|(_, module)| module);
-    let listed: BTreeSet<&str> = order.iter().chain(unordered).copied().collect();
+    let mut imports = Vec::new();
+    for (file, module, text) in &files {
+        for path in named_paths(module, text) {
+            // A name that lib.rs imports counts as one of its origin, so a re-export hides no circle.
+            let first = path.segments.get(1);
+            let is_module = first.is_some_and(|first| modules.contains(first));
+            let in_root =
+                root_paths.iter().find(|import| !is_module && first.is_some() && import.imported_as.as_ref() == first);
+            let to = match in_root.map(|import| &import.segments[1]).or(first) {
+                Some(origin) if modules.contains(origin) => Some(origin.clone()),
+                Some(origin) if in_root.is_some() && is_other_crate(origin, root_text) => continue,
+                _ => None,
+            };
+            if to.as_ref() != Some(&module[1]) {
+                let place = format!("{file}:{}: {}", path.line, path.segments.join("::"));
+                imports.push(Import { place, from: module[1].clone(), to });
+            }
+        }
+    }
+    (modules, imports)
+}
+
+/// True if a path in lib.rs that begins with `name`, which is no file of the crate, leaves the crate.
+fn is_other_crate(name: &str, root_text: &str) -> bool {
+    !name.starts_with(char::is_uppercase) && !root_text.contains(&format!("mod {name} {{"))
+}
+
+/// The nodes of `graph` that are in a circle, or on a way from one circle to another.
+fn in_circles(mut graph: BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+    // A node that leads to none of the others, or that none of them leads to, is in no circle.
+    loop {
+        let reached: BTreeSet<String> = graph.values().flatten().cloned().collect();
+        let remaining: BTreeSet<String> = graph.keys().cloned().collect();
+        graph.retain(|node, others| reached.contains(node) && !others.is_disjoint(&remaining));
+        if graph.len() == remaining.len() {
+            return graph.into_keys().collect();
+        }
+    }
+}
+
+/// For each pair of top-level modules in a circle of crate `name`, the first import of one by the other.
+fn circles(name: &str, files: &[(String, String)]) -> Vec<String> {
+    let mut pairs = BTreeMap::new();
+    let mut graph: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for Import { place, from, to } in imports_of(name, files).1 {
+        let Some(to) = to else { continue };
+        graph.entry(from.clone()).or_default().insert(to.clone());
+        pairs.entry((from, to)).or_insert(place);
+    }
+    let circle = in_circles(graph);
+    pairs.retain(|(from, to), _| circle.contains(from) && circle.contains(to));
+    pairs.into_values().collect()
+}
+
+/// The violations of `order` in crate `name`.
+fn violations(name: &str, order: &[&str], files: &[(String, String)]) -> Vec<String> {
+    let (modules, imports) = imports_of(name, files);
+    let listed: BTreeSet<String> = order.iter().copied().map(str::to_owned).collect();
     let mut wrong = Vec::new();
     wrong.extend(modules.difference(&listed).map(|module| format!("{name}::{module} is not in ORDERS")));
     wrong.extend(listed.difference(&modules).map(|module| format!("{name}::{module} does not exist")));
 
-    // The place in the order of what `path` names. An item that lib.rs defines counts as the last module.
-    let place = |module: &str| order.iter().position(|known| *known == module);
-    let last = order.len() - 1;
-    let place_of_path = |path: &NamedPath| {
-        let Some(first) = path.segments.get(1) else { return Some(last) };
-        if modules.contains(first.as_str()) {
-            return place(first);
-        }
-        let Some(import) = root_paths.iter().find(|import| import.imported_as.as_ref() == Some(first)) else {
-            return Some(last);
-        };
-        let origin = &import.segments[1];
-        let is_defined_in_root =
-            origin.starts_with(char::is_uppercase) || root_text.contains(&format!("mod {origin} {{"));
-        // What lib.rs imports from another crate has no place.
-        if is_defined_in_root { Some(last) } else { place(origin) }
-    };
-
-    for (file, module, text) in &files {
-        let Some(own) = place(&module[1]) else { continue };
-        for path in named_paths(module, text) {
-            if let Some(later) = place_of_path(&path).filter(|named| *named > own) {
-                let (line, named) = (path.line, path.segments.join("::"));
-                wrong.push(format!("{file}:{line}: {named} counts as {}, which follows {}", order[later], order[own]));
-            }
+    let rank = |module: &str| order.iter().position(|known| *known == module);
+    for Import { place, from, to } in imports {
+        // An item that lib.rs defines counts as the last module.
+        let named = to.map_or(Some(order.len() - 1), |to| rank(&to));
+        if let Some((own, named)) = rank(&from).zip(named).filter(|(own, named)| named > own) {
+            wrong.push(format!("{place} counts as {}, which follows {}", order[named], order[own]));
         }
     }
     wrong
+}
+
+#[test]
+fn top_level_modules_import_each_other_in_no_circle() {
+    let files = files_with_text();
+    let names = CRATES.iter().map(|(name, _)| *name).chain(["highwater"]);
+    let wrong: Vec<String> = names.flat_map(|name| circles(name, &files)).collect();
+    assert!(wrong.is_empty(), "imports that close a circle of modules:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_circle_is_found_through_folders_and_re_exports() {
+    let files = [
+        ("lib", "pub use b::Late; pub struct Own;"),
+        ("a", "use crate::Own;"),
+        ("a/inner", "use crate::Late;"),
+        ("b", "use crate::{a::Early, c::Leaf};"),
+        ("c", "use crate::Own;"),
+    ];
+    let files = files.map(|(file, text)| (format!("crates/x/src/{file}.rs"), text.to_owned()));
+    assert_eq!(circles("x", &files), ["crates/x/src/a/inner.rs:1: x::Late", "crates/x/src/b.rs:1: x::a::Early"]);
 }
 
 #[test]
@@ -196,15 +263,6 @@ fn files_import_each_other_in_no_circle() {
         imports.insert(own.join("::"), others.map(|other| other.join("::")).collect::<BTreeSet<_>>());
     }
 
-    // A file that imports none of the others, or that none of them imports, is in no circle.
-    loop {
-        let imported: BTreeSet<String> = imports.values().flatten().cloned().collect();
-        let remaining: BTreeSet<String> = imports.keys().cloned().collect();
-        imports.retain(|file, others| imported.contains(file) && !others.is_disjoint(&remaining));
-        if imports.len() == remaining.len() {
-            break;
-        }
-    }
-    let circle: Vec<&String> = imports.keys().collect();
+    let circle = in_circles(imports);
     assert!(circle.is_empty(), "files that import each other in a circle: {circle:?}");
 }

@@ -6,10 +6,10 @@
 use super::{PARTITION, Pace, Reader, client, no_answer};
 use crate::meter::Preparation;
 use crate::task::ProcessResult;
-use crate::{Case, Input, pipelines};
-use highwater_builtin::blackhole::Blackhole;
+use crate::{Case, Input};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, SystemClock};
+use highwater_plan::Plan;
 use highwater_runtime::{self as runtime, Workers};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use std::sync::Arc;
@@ -24,13 +24,11 @@ const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks whether records are due.
 const POLL_PAUSE: Duration = Duration::from_millis(1);
 
-/// Runs the pipeline beside its writer and its reader. The latency in the result is that of records, not of epochs.
-pub fn run(case: &Case, pace: &'static Pace, preparation: Preparation) -> Result<ProcessResult> {
+/// Runs `plan` beside its writer and its reader. The latency in the result is that of records, not of epochs.
+pub fn run(case: &Case, pace: &'static Pace, plan: Plan, preparation: Preparation) -> Result<ProcessResult> {
     let Input::Topic { bootstrap, topic, answers: Some(answers) } = &case.input else {
         return Err(Error::internal("a paced copy reads a topic and writes one"));
     };
-    let store = pipelines::store(case)?;
-    let plan = pipelines::plan(case, Arc::new(Blackhole::default()), store.as_ref().map(tempfile::TempDir::path))?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let mut reader = Reader::new(bootstrap, answers)?;
     let meter = preparation.done()?;

@@ -5,8 +5,9 @@ use highwater_connector::Options;
 use highwater_connector::bad::{MAX_SHARE, ON_ERROR, OnError, Origin, Refused};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::without_mark;
 use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
-use highwater_format::{BYTE_ORDER_MARK, Decode, Format};
+use highwater_format::{Decode, Format};
 
 /// The advice for an error that concerns only one key.
 pub(super) const SKIP_ADVICE: &str = "to go on without a match for such keys, set 'on_error' = 'skip'";
@@ -79,7 +80,7 @@ impl AnswerReader {
 
     fn records(&self, body: &[u8]) -> BinaryArray {
         let message = match self.format {
-            Format::Json(_) => body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body).trim_ascii(),
+            Format::Json(_) => without_mark(body).trim_ascii(),
             Format::Csv(_) | Format::Raw => body.trim_ascii(),
             // In a binary format, the bytes of white space are data.
             _ => body,

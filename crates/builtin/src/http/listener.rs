@@ -12,6 +12,7 @@ use highwater_core::access;
 use highwater_core::batch::BATCH_ROWS;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
+use highwater_core::text::without_mark;
 use highwater_core::time::Clock;
 use highwater_format::RECORD_BYTES_MAX;
 use hyper::body::Incoming;
@@ -318,7 +319,7 @@ fn full() -> Refusal {
 /// The JSON values in `body`, with the elements of an array in its place. It stops when they are more than a batch.
 fn records(body: &[u8]) -> serde_json::Result<Vec<&[u8]>> {
     let values_of = |text| serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let body = without_mark(body);
     let (mut records, mut values, mut start) = (Vec::new(), values_of(body), 0);
     while records.len() <= BATCH_ROWS && values.next().transpose()?.is_some() {
         let value = body[start..values.byte_offset()].trim_ascii();

@@ -1,109 +1,137 @@
-//! Translates a manifest without descriptors into one that has them.
+//! Translates the manifest of an earlier release into one that this release could have written (ADR 86).
 //!
-//! A digest cannot be decoded. So each state gets the descriptor of the step that the released matching finds for it, and a stored
-//! lineage becomes the canonical one of the step that still has it. A digest that no step has stays as it is, and so counts as changed.
+//! Old digests can be neither decoded nor computed again. So each state gets the descriptor of the step with its structure, in the
+//! plan that the old rules make of the definition. A query whose states are all found is assumed to be unchanged.
 
-use super::digests::Digests;
-use super::matching::match_manifest;
-use crate::decide::matching::Verdict;
-use crate::manifest::{Manifest, StepState, StoredLineage};
+use super::pairing::{are_copies, pair};
+use super::structure::describe;
+use crate::manifest::legacy::Digests;
+use crate::manifest::{Manifest, StoredLineage};
+use crate::matching::match_descriptors;
 use highwater_connector::{DELIVERY, Delivery};
-use highwater_plan::state::Kind;
-use highwater_plan::{Lineage, Plan, SinkStep, Step, StepId, legacy, upstream};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use highwater_plan::state::{Kind, StateDescriptor};
+use highwater_plan::{LeavingOut, Lineage, Plan, SinkStep, Step, StepId, upstream};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Gives `manifest` descriptors and canonical lineages, unless it has them. The result is valid only for `plan`.
+/// Gives `manifest` descriptors and canonical lineages unless it has them, and the fingerprint of `plan` if it is of that plan. The
+/// result is valid only for `plan`.
 pub fn translate(manifest: &mut Manifest, plan: &Plan) {
-    if manifest.has_descriptors {
-        return;
+    if !manifest.has_descriptors {
+        add_descriptors(manifest, plan);
     }
-    describe_states(manifest, plan);
-    let pairs = manifest.steps.iter().filter_map(|state| Some((state.successor.clone()?, state.name.clone())));
-    let states: HashMap<String, String> = pairs.collect();
-    if manifest.lineages.is_empty() {
-        assume_lineages(manifest, plan, &states);
+    if manifest.is_of_plan(plan) {
+        manifest.fingerprint = plan.stored_fingerprint();
+    }
+}
+
+fn add_descriptors(manifest: &mut Manifest, plan: &Plan) {
+    let original = plan.original.as_deref().unwrap_or(plan);
+    let predates_lineages = manifest.lineages.is_empty();
+    describe_states(manifest, original, predates_lineages);
+    if predates_lineages {
+        assume_lineages(manifest, original);
     } else {
-        translate_lineages(manifest, plan, &states);
+        translate_lineages(manifest, original);
     }
-    let failing = &mut manifest.failing_rows;
-    failing.guards = legacy::guarded_formulas(plan, &failing.guarded);
-    for step in plan.steps_leaving_out_changes() {
-        failing.left_out.entry(step.digest.clone()).and_modify(|rows| rows.expressions = step.canonical_digest());
-    }
-    if manifest.fingerprint == blake3::Hash::from_bytes(legacy::fingerprint(plan)).to_hex().as_str() {
-        manifest.fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
-    }
+    translate_failing_rows(manifest, original);
     manifest.has_descriptors = true;
+
+    // From here on the descriptors decide which steps of the plan that runs take the states.
+    if plan.original.is_some() {
+        manifest.steps.iter_mut().for_each(|state| state.successor = None);
+        if predates_lineages {
+            accept_corrections(manifest, plan);
+        }
+    }
+
+    // Nothing shows whether a sink that is not listed is new, and only a changed plan is warned of that.
+    let is_listed = |sink: &SinkStep| manifest.sinks.iter().any(|saved| saved.table == sink.table);
+    if predates_lineages && !plan.sinks().all(|(_, sink)| is_listed(sink)) {
+        manifest.fingerprint.clear();
+    }
 }
 
-fn describe_states(manifest: &mut Manifest, plan: &Plan) {
-    let identities = plan.identities();
+fn describe_states(manifest: &mut Manifest, plan: &Plan, predates_lineages: bool) {
     let descriptors = plan.state_descriptors();
-    let lineages = legacy::lineages(plan, &|step| step.name.clone());
-    let matches = match_manifest(manifest, plan, &identities, &lineages);
-    let taken: HashSet<&String> = matches.iter().filter_map(|matched| matched.takes.as_ref()).collect();
-    let lost = matches.iter().filter(|matched| matches!(matched.verdict, Verdict::Dropped | Verdict::Changed));
-    let lost: HashSet<&String> = lost.map(|matched| &matched.step).collect();
-    for (identity, matched) in identities.iter().zip(&matches) {
-        let planned = &descriptors[&identity.step];
-        let is_own = |state: &&mut StepState| match &matched.takes {
-            Some(name) => state.name == *name,
-            // the identity of a table lists its columns, so it can be described although they have changed
-            None => {
-                planned.kind() == Some(Kind::Upsert) && !taken.contains(&state.name) && identity.may_be(&state.name)
-            }
-        };
-        let Some(state) = manifest.steps.iter_mut().find(is_own) else { continue };
-        state.descriptor = identity.describe_stored(planned, &state.identity);
-        state.successor = Some(identity.name.clone());
-        if let Some(stored) = manifest.lineages.get(&state.name) {
-            mark_changes(state, &stored.legacy, &lineages[&identity.step]);
-        }
-    }
-    // a state that is neither taken nor lost is the copy of a taken one
-    for copy in 0..manifest.steps.len() {
-        let StepState { name, identity, successor: None, .. } = &manifest.steps[copy] else { continue };
-        let original = manifest.steps.iter().find(|state| taken.contains(&state.name) && state.identity == *identity);
-        if let Some(original) = original.filter(|_| !lost.contains(name)) {
-            manifest.steps[copy].descriptor = original.descriptor.clone();
-        }
+    let pairs = pair(manifest, plan, &descriptors);
+    for index in 0..manifest.steps.len() {
+        // Two steps may have kept the same rows, which one step keeps now.
+        let of_copy = || pairs.iter().find(|(other, _)| are_copies(manifest, index, **other)).map(|(_, id)| id);
+        let Some(id) = pairs.get(&index).or_else(of_copy) else { continue };
+        let state = &mut manifest.steps[index];
+        state.descriptor = describe(&descriptors[id], state, predates_lineages);
+        state.successor = pairs.contains_key(&index).then(|| plan.steps[*id].name.clone());
     }
 }
 
-/// Makes the descriptor of `state` differ from its step's where the `stored` digests differ from the `present` ones.
-fn mark_changes(state: &mut StepState, stored: &Digests, present: &Lineage) {
-    if !stored.are_of_query(present) {
-        state.descriptor.rows = format!("{}{}", stored.rows, stored.latest_query);
+/// The name of the state that each step restores, by the name of the step.
+fn states_by_step(manifest: &Manifest) -> HashMap<String, String> {
+    manifest.steps.iter().filter_map(|state| Some((state.successor.clone()?, state.name.clone()))).collect()
+}
+
+/// A lineage becomes the canonical one of its step, unless a state upstream has come or gone. It then keeps its old digest, and so
+/// counts as changed.
+fn translate_lineages(manifest: &mut Manifest, plan: &Plan) {
+    let states = states_by_step(manifest);
+    let lost = manifest.steps.iter().filter(|state| state.descriptor.is_unknown());
+    let lost = BTreeSet::from_iter(lost.map(|state| state.name.clone()));
+    let mut changed = BTreeSet::new();
+    for (id, lineage) in plan.lineages(|step| states.get(&step.name).cloned().unwrap_or_default()) {
+        let step = &plan.steps[id];
+        let name = if step.has_state() { states.get(&step.name) } else { Some(&step.name) };
+        let Some((name, stored)) = name.and_then(|name| Some((name, manifest.lineages.get_mut(name)?))) else {
+            changed.insert(id);
+            continue;
+        };
+        let follows_change = upstream(&plan.steps, id, |step| &step.inputs).any(|before| changed.contains(&before));
+        if follows_change || !stored.input_states.is_disjoint(&lost) {
+            changed.insert(id);
+            manifest
+                .steps
+                .iter_mut()
+                .filter(|state| state.name == *name)
+                .for_each(|state| state.descriptor.rows.clear());
+            continue;
+        }
+
+        let if_known = |old: &str, new: &str| if old.is_empty() { String::new() } else { new.to_owned() };
+        stored.rows = if_known(&stored.legacy.rows, &lineage.rows);
+        stored.latest_query = if_known(&stored.legacy.latest_query, &lineage.rows);
+        stored.keys = if_known(&stored.legacy.keys, &lineage.keys);
+        stored.keys_of_state = if_known(&stored.legacy.keys_of_state, &lineage.keys_of_state);
     }
-    for column in &mut state.descriptor.columns {
-        if let Some(then) =
-            stored.columns.get(&column.name).filter(|then| present.columns.get(&column.name) != Some(*then))
+}
+
+/// The rows that were left out count for the step of their name, or for the first if an earlier edit has renamed it. A wrong step
+/// cannot change a result: the counts only refuse later edits.
+fn translate_failing_rows(manifest: &mut Manifest, plan: &Plan) {
+    let steps = plan.steps_leaving_out_changes();
+    for rows in manifest.failing_rows.left_out.values_mut() {
+        let has_name = |step: &&LeavingOut| plan.steps[step.step].name == rows.step;
+        let step = steps.iter().find(has_name).or(steps.first());
+        rows.expressions = step.map(|step| step.digest.clone()).unwrap_or_default();
+    }
+}
+
+/// Lets the states of 0.1.0 and 0.2.0 count as written by `plan` where its newer rules leave their layout as it is. Their queries
+/// cannot be computed again, so corrected expressions apply from now on.
+fn accept_corrections(manifest: &mut Manifest, plan: &Plan) {
+    let matches = match_descriptors(manifest, plan).unwrap_or_default();
+    for (planned, matched) in plan.state_descriptors().into_values().zip(matches) {
+        let Some(state) = manifest.steps.iter_mut().find(|state| matched.takes.as_ref() == Some(&state.name)) else {
+            continue;
+        };
+        let differences = &matched.differences;
+        // The key of a collection was not recorded, so its rows are partitioned again in any case.
+        let has_same_key = planned.key == state.descriptor.key || planned.kind() == Some(Kind::CollectionInput);
+        if has_same_key && differences.has_same_columns() && differences.widened.is_empty() && !differences.is_reordered
         {
-            column.derivation = then.clone().into();
+            state.descriptor = StateDescriptor { version: state.descriptor.version, ..planned };
         }
+        state.successor = Some(matched.step);
     }
-}
-
-/// `states` has the name of the state that each step restores.
-fn translate_lineages(manifest: &mut Manifest, plan: &Plan, states: &HashMap<String, String>) {
-    let state_name = |step: &Step| states.get(&step.name).cloned().unwrap_or_default();
-    let released = legacy::lineages(plan, &state_name);
-    let canonical = plan.lineages(state_name);
-    let name_of = |id: &StepId| states.get(&plan.steps[*id].name).unwrap_or(&plan.steps[*id].name);
-    let known =
-        canonical.keys().filter(|id| !plan.steps[**id].has_state() || states.contains_key(&plan.steps[**id].name));
-    let steps: HashMap<&String, StepId> = known.map(|id| (name_of(id), *id)).collect();
-    for (name, stored) in &mut manifest.lineages {
-        // the digests of a renamed sink are those of another step
-        let translated = |digest: &String, field: fn(&Lineage) -> &String| {
-            let mut candidates = steps.get(name).into_iter().chain(released.keys()).take_while(|_| !digest.is_empty());
-            candidates.find(|id| field(&released[*id]) == digest).map_or(digest, |id| field(&canonical[id])).clone()
-        };
-        stored.rows = translated(&stored.legacy.rows, |lineage| &lineage.rows);
-        stored.latest_query = translated(&stored.legacy.latest_query, |lineage| &lineage.rows);
-        stored.keys = translated(&stored.legacy.keys, |lineage| &lineage.keys);
-        stored.keys_of_state = translated(&stored.legacy.keys_of_state, |lineage| &lineage.keys_of_state);
-    }
+    manifest.lineages.clear();
+    assume_lineages(manifest, plan);
 }
 
 /// True if 0.1.0 or 0.2.0 may have written `sink` at least once, and so without listing it. Some sinks now ignore that option.
@@ -113,7 +141,8 @@ pub fn may_be_unlisted(sink: &SinkStep) -> bool {
 }
 
 /// 0.1.0 and 0.2.0 stored no lineages. Whatever may have existed then is assumed to be unchanged, and the rest is new.
-fn assume_lineages(manifest: &mut Manifest, plan: &Plan, states: &HashMap<String, String>) {
+fn assume_lineages(manifest: &mut Manifest, plan: &Plan) {
+    let states = states_by_step(manifest);
     let state_name = |step: &Step| states.get(&step.name).cloned().unwrap_or_default();
     let mut names: BTreeMap<StepId, &String> =
         plan.steps.iter().enumerate().filter_map(|(id, step)| Some((id, states.get(&step.name)?))).collect();

@@ -6,7 +6,7 @@ use super::split::{END, Method, Span, ViewSplit};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{Context, Follower, Gives, RowOrder, Source, Split, SplitStart};
 use highwater_core::error::poison::lock;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::shared_views::ViewShape;
 use std::sync::{Arc, Mutex};
@@ -156,7 +156,7 @@ impl ViewSource {
             warn!("{message}, so the results keep them, and lack the rows that were added at that checkpoint");
             return Ok(Span::new(Method::Skip, from, next));
         }
-        Err(Error::gap(message).help(
+        Err(Error::gap(message).with_cause(Cause::ReplacedRows).help(
             "start the pipeline when the view has those rows again, or pass --reprocess beginning to compute all results from the \
              view's present rows; --accept-gap keeps the old rows and skips one checkpoint of the view",
         ))

@@ -3,6 +3,7 @@
 //! Rows come from strangers, who must not be able to end a pipeline with a text that looks like a key. So a file counts only
 //! if it has nothing but the form of a credential, or if it has a key or a token that this cluster really accepts.
 
+use crate::text::decode_lossy;
 use crate::tls::authority::CA_KEY_FILE;
 use crate::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, certificates};
 use rustls::pki_types::pem::PemObject;
@@ -121,11 +122,9 @@ fn read_small_file(file: &Path) -> Option<String> {
     is_small.then(|| read_text(file))?
 }
 
-/// The ASCII characters of `file`. Keys and tokens have no others, so this reads them from UTF-8 and UTF-16 alike.
+/// Invalid bytes elsewhere in `file` must not hide a key or a token.
 fn read_text(file: &Path) -> Option<String> {
-    let mut bytes = std::fs::read(file).ok()?;
-    bytes.retain(|byte| byte.is_ascii() && *byte != 0);
-    String::from_utf8(bytes).ok()
+    Some(decode_lossy(&std::fs::read(file).ok()?).into_owned())
 }
 
 /// True if `text` has the private key of one of `certificates`.

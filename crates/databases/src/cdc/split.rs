@@ -9,7 +9,7 @@ use highwater_connector::log::{LogProgress, Offset};
 use highwater_connector::{Acknowledgement, Context, Phase, Polled, Split, SplitStart};
 use highwater_core::access;
 use highwater_core::error::poison::lock;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_core::fail;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -189,7 +189,10 @@ impl Split for FeedSplit {
         let rows = self.decoder.decode(self.polled.clone()).map_err(|bad| {
             self.handle.shared.has_failed_alone.store(true, SeqCst);
             let error = Error::data(bad.reason).within(self.place_of_record(bad.index));
-            error.help(self.advice).at_position(self.position - (self.polled.len() - bad.index) as u64)
+            error
+                .help(self.advice)
+                .with_cause(Cause::UnfitValue)
+                .at_position(self.position - (self.polled.len() - bad.index) as u64)
         })?;
         Ok(Polled::Rows { rows, bytes: self.polled.offsets().lengths().sum() })
     }

@@ -1,7 +1,7 @@
 //! Normalizes the values that two servers may spell differently.
 
 use arrow::datatypes::DataType;
-use highwater_format::json::scan::{Scanner, unquoted};
+use highwater_format::json_scan::{Scanner, unquoted};
 use highwater_format::variant::text::plain_text;
 use serde_json::Value;
 use std::collections::BTreeMap;

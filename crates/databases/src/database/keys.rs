@@ -15,7 +15,7 @@ use super::narrow::{advise_widening, is_number};
 use super::rounding::{first_rounded, second_digits};
 use arrow::array::{Array, ArrayRef, AsArray};
 use highwater_core::batch::Batch;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use std::sync::OnceLock;
 
 const ROUNDING_ADVICE: &str =
@@ -76,7 +76,7 @@ pub fn collision(mapping: &Mapping, rows: &Batch) -> Error {
         mapping.describe(rows, 0),
         names.join(" or "),
         mapping.dialect.name
-    ))
+    )).with_cause(Cause::NamedRow)
     .help(format!(
         "to keep both rows, give the column {}; to keep one, spell the keys alike in the query and in the table, as with lower(…)",
         mapping.dialect.exact_text
@@ -136,4 +136,5 @@ fn first_padded(values: &ArrayRef, column: &Column, is_padded: &OnceLock<bool>) 
 
 fn about_row(error: Error, mapping: &Mapping, rows: &Batch, row: usize, column: &Column) -> Error {
     Error::data(format!("{}: column \"{}\": {}", mapping.describe(rows, row), column.name, error.message()))
+        .with_cause(Cause::NamedRow)
 }

@@ -9,7 +9,7 @@ use arrow::datatypes::DataType;
 use highwater_connector::schema_change::NarrowColumn;
 use highwater_connector::schema_change::type_names::is_wider;
 use highwater_core::batch::Batch;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 
 /// The digits before and after the point that the largest values of an integer or decimal type have.
 fn digits(data_type: &DataType) -> Option<(i32, i32)> {
@@ -116,7 +116,8 @@ pub fn refuse_texts_as_numbers(table: &str, mapping: &Mapping, creation: &Creati
         }
         if let Some(row) = texts.iter().position(|text| text.is_some_and(|text| !is_number(text, &column.storage))) {
             let (_, reason) = misfit(values, row, &column.type_name);
-            let error = Error::data(format!("{}: column \"{}\": {reason}", mapping.describe(rows, row), column.name));
+            let error = Error::data(format!("{}: column \"{}\": {reason}", mapping.describe(rows, row), column.name))
+                .with_cause(Cause::NamedRow);
             return Err(advise_type(error, table, mapping, index, text_type));
         }
     }

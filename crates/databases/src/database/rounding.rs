@@ -6,7 +6,7 @@ use super::mapping::{Column, Mapping, Storage};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Float64Type, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType};
 use highwater_core::batch::Batch;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 
 /// Fails if column `index` of `mapping` would keep only a part of a value in `rows`.
 pub fn refuse_rounding(mapping: &Mapping, index: usize, rows: &Batch) -> Result<()> {
@@ -15,7 +15,8 @@ pub fn refuse_rounding(mapping: &Mapping, index: usize, rows: &Batch) -> Result<
     let digits = second_digits(column).unwrap_or(mapping.dialect.second_digits);
     let Some(row) = first_rounded(values, &column.storage, digits) else { return Ok(()) };
     let (_, reason) = misfit(values, row, &column.type_name);
-    Err(Error::data(format!("{}: column \"{}\": {reason}", mapping.describe(rows, row), column.name)))
+    Err(Error::data(format!("{}: column \"{}\": {reason}", mapping.describe(rows, row), column.name))
+        .with_cause(Cause::NamedRow))
 }
 
 /// The digits of a second that a type such as `datetime(3)` names.

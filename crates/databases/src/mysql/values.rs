@@ -5,6 +5,7 @@ use arrow::datatypes::DataType;
 use chrono::{DateTime, Datelike, Timelike};
 use highwater_core::batch::variant::is_variant;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::decode_windows_1252;
 use mysql::Value;
 use mysql::binlog::events::{OptionalMetaExtractor, OptionalMetadataField, TableMapEvent};
 use mysql::binlog::jsonb::{JsonContainer, JsonDom, JsonNumber, JsonScalar};
@@ -16,9 +17,6 @@ use std::io;
 
 /// The character sets whose texts in the log are UTF-8, or bytes.
 pub(super) const UNCONVERTED: [&str; 5] = ["utf8mb4", "utf8mb3", "utf8", "ascii", "binary"];
-
-/// Bytes 0x80 to 0x9f of MySQL's latin1, which is Windows-1252.
-const LATIN1: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 /// The first version whose log says of a YEAR whether it is unsigned.
 const YEAR_HAS_SIGN: (u8, u8, u8) = (8, 0, 22);
@@ -166,7 +164,8 @@ impl LoggedColumn {
             (_, other) => return Ok(other),
         };
         match charset {
-            "latin1" => Ok(bytes.into_iter().map(latin1).collect::<String>().into()),
+            // MySQL's latin1 is Windows-1252.
+            "latin1" => Ok(decode_windows_1252(&bytes).into_owned().into()),
             _ if UNCONVERTED.contains(&charset) => Ok(Value::Bytes(bytes)),
             _ => Err(unknown_charset(&self.name, charset)),
         }
@@ -181,10 +180,6 @@ impl LoggedColumn {
         let number = bits.cast_unsigned() << unused >> unused;
         i64::try_from(number).map_or(Value::UInt(number), Value::Int)
     }
-}
-
-fn latin1(byte: u8) -> char {
-    byte.checked_sub(0x80).and_then(|index| LATIN1.chars().nth(index.into())).unwrap_or(byte.into())
 }
 
 /// The time in UTC that is `text` seconds after 1970; none for 0, the zero date.

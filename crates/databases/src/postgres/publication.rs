@@ -143,17 +143,33 @@ fn is_forbidden(error: &Error) -> bool {
     has_code(error, &SqlState::INSUFFICIENT_PRIVILEGE) || has_code(error, &SqlState::READ_ONLY_SQL_TRANSACTION)
 }
 
-fn advise_owner(error: Error, statement: &str) -> Error {
-    if has_code(&error, &SqlState::READ_ONLY_SQL_TRANSACTION) {
-        return error.help(format!("the server is a standby; let the table's owner run on the primary: {statement}"));
+/// The source of an error that the table's owner mends by this statement.
+#[derive(Debug)]
+struct OwnersStatement(String);
+
+impl std::fmt::Display for OwnersStatement {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "this role may not run {}", self.0)
     }
-    if is_forbidden(&error) { error.help(format!("let the table's owner run: {statement}")) } else { error }
+}
+
+impl std::error::Error for OwnersStatement {}
+
+fn advise_owner(error: Error, statement: &str) -> Error {
+    let advice = if has_code(&error, &SqlState::READ_ONLY_SQL_TRANSACTION) {
+        "the server is a standby; let the table's owner run on the primary"
+    } else if is_forbidden(&error) {
+        "let the table's owner run"
+    } else {
+        return error;
+    };
+    error.help(format!("{advice}: {statement}")).caused_by(OwnersStatement(statement.to_owned()))
 }
 
 /// The first of `errors`. If it advises a statement that creates a publication, it gets those of the others, too.
 pub(super) fn with_all_statements(errors: Vec<Error>) -> Option<Error> {
     let statement =
-        |error: &Error| error.advice().and_then(|advice| Some(advice[advice.find("CREATE PUBLICATION")?..].to_owned()));
+        |error: &Error| Some(std::error::Error::source(error)?.downcast_ref::<OwnersStatement>()?.0.clone());
     let (first, others) = errors.split_first()?;
     let Some(advice) = first.advice().filter(|_| statement(first).is_some()) else { return Some(first.clone()) };
     let all: Vec<String> = [advice.to_owned()].into_iter().chain(others.iter().filter_map(statement)).collect();

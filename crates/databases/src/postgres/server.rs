@@ -16,7 +16,7 @@ use highwater_connector::certificates::is_about_certificate;
 use highwater_connector::probe::Probe;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::error::poison::lock;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use std::borrow::Cow;
@@ -224,7 +224,7 @@ impl Address {
     /// Gives the refusal of a token its own advice.
     pub(super) fn advise(&self, error: Error) -> Error {
         match &self.login {
-            Some(login) if error.advice() == Some(PASSWORD_HELP) => error.help(login.help()),
+            Some(login) if error.cause() == Some(Cause::RefusedLogin) => error.help(login.help()),
             _ => error,
         }
     }
@@ -642,7 +642,9 @@ pub(super) fn server_error(code: &SqlState, message: &str, detail: Option<&str>,
     let error = Error::new(kind, text);
     let error = if EXTERNAL_CODES.contains(code) { error.external() } else { error };
     match *code {
-        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => error.help(PASSWORD_HELP),
+        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
+            error.help(PASSWORD_HELP).with_cause(Cause::RefusedLogin)
+        }
         SqlState::INVALID_CATALOG_NAME => error.help("the last part of 'url' is the name of the database"),
         SqlState::READ_ONLY_SQL_TRANSACTION => {
             error.help("it is a standby: name all hosts in 'url', and add target_session_attrs=read-write")

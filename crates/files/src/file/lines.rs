@@ -23,10 +23,9 @@ use highwater_connector::bad::{Origin, RecordDecoder, Refused};
 use highwater_connector::{Polled, Split};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::{TextEncoding, mark_length, without_mark};
 use highwater_core::time::{Clock, Micros};
-use highwater_format::{
-    BYTE_ORDER_MARK, Format, Frame, Framing, MessageSplitter, RECORD_BYTES_MAX, ReadAt, Records, csv, json,
-};
+use highwater_format::{Format, Frame, Framing, MessageSplitter, RECORD_BYTES_MAX, ReadAt, Records, csv, json};
 use memchr::{memchr, memchr_iter};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -250,7 +249,7 @@ impl LinesSplit {
             if let Some(error) = encoding_error(bytes) {
                 return Err(error);
             }
-            at = if bytes.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+            at = mark_length(bytes);
             // the title is consumed only together with the next record, so no position is inside it
             at += csv::title_bytes(&bytes[at..], self.title_lines).unwrap_or(bytes.len() - at);
             self.lines = Some(self.title_lines as u64);
@@ -305,13 +304,9 @@ impl LinesSplit {
 /// The error for a file whose first `bytes` show that it is not text in UTF-8.
 pub(super) fn encoding_error(bytes: &[u8]) -> Option<Error> {
     let (what, help) = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            ("it is written in UTF-32", "convert it: iconv -f UTF-32 -t UTF-8")
-        }
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=255, 0, 1..=255, 0, ..] => {
+        _ if TextEncoding::of_mark(bytes).is_some_and(|encoding| encoding != TextEncoding::default()) => {
             ("it is written in UTF-16", "set 'encoding' = 'utf-16'")
         }
-        [0, 1..=255, 0, 1..=255, ..] => ("it is written in UTF-16", "set 'encoding' = 'utf-16be'"),
         [0x1f, 0x8b, ..] => ("it is compressed with gzip", "set 'compression' = 'gzip', or let its name end with .gz"),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => {
             ("it is compressed with zstd", "set 'compression' = 'zstd', or let its name end with .zst")
@@ -329,6 +324,11 @@ pub(super) fn encoding_error(bytes: &[u8]) -> Option<Error> {
         [0xd0, 0xcf, 0x11, 0xe0, ..] => ("it is an Excel workbook", "save the sheet as CSV"),
         [b'P', b'A', b'R', b'1', 0x15, ..] => ("it is a Parquet file", "set 'format' = 'parquet'"),
         [b'O', b'b', b'j', 1, ..] => ("it is a file of Avro", "set 'format' = 'avro'"),
+        // Zero bytes are valid UTF-8, so no decoder would object. A log that was truncated under its writer begins with nothing else.
+        _ if matches!(bytes.iter().take(4).filter(|byte| **byte == 0).count(), 2 | 3) => (
+            "it has zero bytes between its characters",
+            "convert it to UTF-8, or set its 'encoding', such as 'utf-16le' or 'utf-16be'",
+        ),
         _ => return None,
     };
     Some(Error::data(what).help(help))
@@ -342,8 +342,7 @@ pub(super) fn header(mut input: Input, framing: Framing, title_lines: usize) -> 
             ReadResult::Pending => continue,
             ReadResult::Ended => return Ok(None),
         };
-        let mut rest = &bytes[..length];
-        rest = rest.strip_prefix(BYTE_ORDER_MARK).unwrap_or(rest);
+        let mut rest = without_mark(&bytes[..length]);
         rest = &rest[csv::title_bytes(rest, title_lines).unwrap_or(rest.len())..];
         while let Some(file_split) = framing.first(rest, at_end) {
             if !framing.skips(file_split.record) {

@@ -5,12 +5,13 @@
 //! corrupt, the text before that place is still read.
 
 use super::block::{BLOCK_BYTES, ReadResult, too_long};
-use super::encoding::{TextEncoding, as_utf8};
+use super::encoding::as_utf8;
 use super::handle::FileHandle;
 use super::unpack::decompressed;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::TextEncoding;
 use highwater_format::{FileCompression, FileStream, RECORD_BYTES_MAX, ReadAt};
 use memchr::{memchr, memchr_iter};
 use std::fs::File;

@@ -1,9 +1,10 @@
 //! The columns that follow from an Avro schema: for each field, a type as which all its values are read.
 
 use crate::avro::schema::{Type, TypeId, Types};
+use crate::change::changed_rows;
 use crate::column_mapping::warn_not_inferred;
 use crate::conversion::path_of;
-use crate::inference::identity::with_aliases;
+use crate::field_identity::with_aliases;
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use highwater_core::error::{Error, Result};
 
@@ -24,15 +25,6 @@ pub fn columns_of(schema: &str, by_connect_names: bool, has_instants: bool) -> R
         Some(DataType::Struct(fields)) if types.has_records() => Ok(changed_rows(&fields).unwrap_or(&fields).clone()),
         _ => Err(Error::data("the schema is not an Avro record with fields")),
     }
-}
-
-/// The columns of the rows in a Debezium change event, if `fields` are those of one.
-pub(crate) fn changed_rows(fields: &Fields) -> Option<&Fields> {
-    fields.find("op")?;
-    ["before", "after"].into_iter().find_map(|side| match fields.find(side)?.1.data_type() {
-        DataType::Struct(row) => Some(row),
-        _ => None,
-    })
 }
 
 struct Inference<'a> {

@@ -6,10 +6,9 @@
 //! The libraries cannot do this work: `apache_avro` drops the `connect.name` of a primitive type, which is all that marks Debezium's times,
 //! and the parser of `arrow_avro` is private.
 
-use crate::debezium::connect::DECIMAL;
 use crate::declared::same_name;
 use crate::schemas::encryption::tags_of;
-use crate::time_types::Meaning;
+use crate::time_types::{DECIMAL, Meaning};
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use serde_json::Value;
 use std::collections::HashMap;

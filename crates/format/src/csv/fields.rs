@@ -5,8 +5,9 @@
 
 use super::Settings;
 use crate::records::COMMENT;
-use crate::{BYTE_ORDER_MARK, warn_once};
+use crate::warn_once;
 use arrow::datatypes::DataType;
+use highwater_core::text::{mark_length, without_mark};
 use memchr::memchr2;
 use std::borrow::Cow;
 
@@ -39,7 +40,7 @@ fn is_line_end(byte: &u8) -> bool {
 /// Replaces `fields` by those of `record`. A byte order mark, and line ends around the record, are ignored.
 pub(super) fn split<'a>(record: &'a [u8], settings: &Settings, fields: &mut Vec<RawField<'a>>) -> Result<(), String> {
     fields.clear();
-    let mut rest = record.strip_prefix(BYTE_ORDER_MARK).unwrap_or(record);
+    let mut rest = without_mark(record);
     rest = &rest[rest.iter().take_while(|byte| is_line_end(byte)).count()..];
     let delimiter = settings.delimiter;
     loop {
@@ -160,7 +161,7 @@ pub(super) fn write(
                 || (!settings.quoted_nulls && text == settings.null)
                 // readers skip an empty line, and a byte order mark
                 || (is_alone && text.is_empty())
-                || bytes.starts_with(BYTE_ORDER_MARK)
+                || mark_length(bytes) > 0
                 // in a file with comments all texts are quoted
                 || (settings.comments && text.parse::<f64>().is_err())
         }),

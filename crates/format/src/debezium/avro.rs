@@ -6,10 +6,10 @@
 
 use crate::avro::messages::{self, AvroDecoder};
 use crate::conversion::find;
-use crate::debezium::connect::Node;
 use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, struct_array, used_sides};
 use crate::debezium::whole_rows::{Evidence, WholeEvents, logs_whole_rows};
 use crate::json::columns::{ColumnReader, Context};
+use crate::json::connect::Node;
 use crate::json::{self, JsonEncoder, explain};
 use crate::messages::{decode_grouped, select};
 use crate::schemas::{Language, SchemaCache, frame, split_schema_id, unsupported_schema};

@@ -2,8 +2,8 @@
 
 use crate::json::by_name::{ValuesByName, non_null};
 use crate::json::columns::{ColumnReader, Context, Encoding};
-use crate::json::scan::Scanner;
 use crate::json::{explain, object};
+use crate::json_scan::Scanner;
 use crate::schemas::without_schema_id;
 use crate::{BadRecord, glue};
 use arrow::array::{ArrayRef, BinaryArray};

@@ -4,8 +4,8 @@
 //! {"before": null, "after": "{\"_id\": {\"$oid\": \"596e275826f08b2730779e1f\"}, \"name\": \"a\"}", "op": "c"}
 //! ```
 
-use crate::json::scan::{Scanner, unquoted};
 use crate::json::{fields_of, one_object, text_of};
+use crate::json_scan::{Scanner, unquoted};
 use crate::schemas::without_schema_id;
 use serde_json::Value;
 

@@ -2,13 +2,13 @@
 
 use super::fields::of_kinds;
 use super::growth::{Growth, merged, plain};
-use super::identity::counterpart;
 use super::subject::Subject;
 use super::{Inferred, Kind, Mode, Usage};
 use crate::Format;
 use crate::declared::parts;
+use crate::field_identity::counterpart;
+use crate::glue::decompressed;
 use crate::protobuf::message_index;
-use crate::schemas::glue::decompressed;
 use crate::schemas::{split_glue_header, without_schema_id};
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_core::error::Result;

@@ -2,11 +2,11 @@
 
 use super::connect::is_avro_change;
 use super::growth::{Growth, merged};
-use super::identity::as_read;
 use crate::avro::messages::{reads_records_of, self_contained};
 use crate::avro::scalars::wrap_in_record;
 use crate::avro::schema::Types;
-use crate::schemas::glue::Translator;
+use crate::field_identity::as_read;
+use crate::glue::Translator;
 use crate::schemas::{Language, RegisteredSchema, Registry, frame, split_guid, split_schema_id};
 use crate::{avro, json, protobuf};
 use arrow::datatypes::{DataType, Field, Fields};

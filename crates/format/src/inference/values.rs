@@ -3,7 +3,7 @@
 use super::kind::DECIMAL_DIGITS_MAX;
 use super::{Kind, Mode, Usage};
 use crate::json::fields_of;
-use crate::json::scan::{Scanner, unquoted};
+use crate::json_scan::{Scanner, unquoted};
 use chrono::{DateTime, NaiveDateTime};
 use highwater_core::error::{Error, Result};
 use std::borrow::Cow;

@@ -4,9 +4,9 @@
 //! compared in the others, and the processor overlaps their scans, which do not depend on each other. An object whose next label differs
 //! leaves the group, and is scanned to its end alone.
 
-use super::field_order::{FieldOrder, Head, LastField};
-use super::scan::{Scanner, unquoted};
 use crate::declared::same_name;
+use crate::json_scan::field_order::{FieldOrder, Head, LastField};
+use crate::json_scan::{Scanner, unquoted};
 use crate::new_fields::{self, NAMES_MAX};
 use std::collections::HashMap;
 

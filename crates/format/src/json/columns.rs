@@ -7,8 +7,8 @@ mod wrapped;
 
 use super::by_name::{Values, ValuesByName, non_null};
 use super::padding::Padding;
-use super::scan::{Scanner, compact, unquoted};
 use crate::declared::{DeclaredField, has_inferred_columns, is_inferred, takes_any_case};
+use crate::json_scan::{Scanner, compact, unquoted};
 use crate::scalars::{self, Zone};
 use crate::swar::{SPARE_BYTES, append_prefix};
 use crate::time_types::Meaning;

@@ -3,9 +3,9 @@
 //! STRING and VARIANT keep the encoded value, so a copy of the envelope still fits its schema.
 
 use super::columns::{ColumnReader, Context, Encoding, Mismatch, QuotedJson};
-use super::scan::Scanner;
-use crate::debezium::connect::Node;
 use crate::declared::same_name;
+use crate::json::connect::Node;
+use crate::json_scan::Scanner;
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, TimeUnit};

@@ -4,9 +4,9 @@
 //! skipped without being matched. Only the ends of records are found here, and the decoder checks their content. Text that is not an object
 //! becomes a record too, a bad one, which never includes the good lines after it.
 
-use super::DEPTH_MAX;
-use super::scan::Scanner;
-use crate::{BYTE_ORDER_MARK, Frame, Framing, SkippedLines};
+use crate::json_scan::{DEPTH_MAX, Scanner};
+use crate::{Frame, Framing, SkippedLines};
+use highwater_core::text::without_mark;
 use memchr::{memchr, memchr_iter, memchr3};
 
 const LINES: Framing = Framing::Lines { skips: SkippedLines::Blank };
@@ -66,7 +66,7 @@ fn split_objects(mut message: &[u8]) -> Option<Vec<&[u8]>> {
 
 /// True unless `head`, the beginning of a file, shows that it cannot be cut at newlines and read in parallel.
 pub fn is_line_delimited(head: &[u8]) -> bool {
-    let head = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(head).trim_ascii_start();
+    let head = without_mark(head).trim_ascii_start();
     let Some(end) = memchr(b'\n', head) else { return false };
     let mut lines = head[..memchr::memrchr(b'\n', head).unwrap_or(end)].split(|byte| *byte == b'\n');
     lines.all(|line| match line.trim_ascii() {

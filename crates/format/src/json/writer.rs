@@ -8,7 +8,7 @@
 
 use super::Settings;
 use super::non_finite::NonFiniteEncoders;
-use super::scan::compact;
+use crate::json_scan::compact;
 use crate::printer::{Printer, SQL_TIMESTAMP, SQL_TIMESTAMP_WITH_ZONE, TimeStyle};
 use crate::swar::{SPARE_BYTES, append_prefix};
 use arrow::array::{Array, AsArray, BinaryArray, MapArray, StringArray, StructArray};

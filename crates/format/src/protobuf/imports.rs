@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::{decode, mark_length};
 use highwater_core::{access, bundle};
 use prost_reflect::DescriptorPool;
 use prost_reflect::prost::Message;
@@ -128,7 +129,7 @@ pub(super) fn compiled(text: &str, others: impl FileResolver + 'static) -> Resul
 /// Parses `text` as file `name`, without its byte order mark. If it uses the options of [`CONFLUENT_META`] without importing it, as schemas
 /// of Kafka Connect and ksqlDB do, the import is added.
 fn file(name: &str, text: &str) -> Result<File, protox::Error> {
-    let file = super::editions::parse(name, text.strip_prefix('\u{feff}').unwrap_or(text))?;
+    let file = super::editions::parse(name, &text[mark_length(text.as_bytes())..])?;
     let mut declared = file.file_descriptor_proto().clone();
     let imports_meta = || declared.dependency.iter().any(|import| import == CONFLUENT_META);
     if name == CONFLUENT_META || !text.contains("(confluent.") || imports_meta() {
@@ -197,7 +198,7 @@ impl DirectoryResolver {
         let inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         let (written, path) = self.find(name).filter(|_| inside).ok_or_else(|| protox::Error::file_not_found(name))?;
         let bytes = bundle::read(&written, &path).map_err(protox::Error::new)?.map_err(protox::Error::new)?;
-        Ok(String::from_utf8(bytes).map_err(protox::Error::new)?.trim_start_matches('\u{feff}').to_owned())
+        decode(&bytes).map_err(|error| protox::Error::new(error.within(name)))
     }
 }
 

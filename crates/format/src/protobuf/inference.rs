@@ -5,7 +5,7 @@ use super::values::{DATE, DECIMAL, TIME};
 use super::{DEPTH_MAX, Declarations, DeclaredMessage, TIMESTAMP, json, one_type, place_of, wrapped};
 use crate::column_mapping::warn_not_inferred;
 use crate::conversion::path_of;
-use crate::inference::identity::with_number;
+use crate::field_identity::with_number;
 use crate::schemas::RegisteredSchema;
 use crate::schemas::encryption::TaggedField;
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};

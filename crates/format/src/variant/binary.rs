@@ -6,7 +6,7 @@
 use super::numbers::canonical_number;
 use super::text::quote;
 use crate::RECORD_BYTES_MAX;
-use crate::json::scan::{DEPTH_MAX, Scanner, unquoted};
+use crate::json_scan::{DEPTH_MAX, Scanner, unquoted};
 use arrow::array::{ArrayRef, BinaryArray, StructArray};
 use arrow::datatypes::{DataType, Decimal128Type, DecimalType, Field, FieldRef, Fields};
 use base64::Engine;

@@ -1,7 +1,7 @@
 //! Checks and copies the JSON text of a VARIANT.
 
 use super::numbers;
-use crate::json::scan::{Scanner, quote_or_backslash, unquoted};
+use crate::json_scan::{Scanner, quote_or_backslash, unquoted};
 use arrow::array::{ArrayRef, StringArray};
 use highwater_core::batch::opaque::Opaque::Variant;
 use std::borrow::Cow;

@@ -1,7 +1,7 @@
 //! Functions that make JSON of SQL values: `JSON_STRING`, `JSON_OBJECT` and `JSON_ARRAY`.
 
 use super::casts::convert;
-use super::text::{canonical, is_valid, quoted};
+use crate::json_text::{canonical, is_valid, quoted};
 use crate::nested::objects::attribute_names;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Decimal256Array, StringArray, StringBuilder};

@@ -4,7 +4,7 @@
 //! text first, and follows the rules for texts in its dialect and time zone.
 
 use super::constructors::documents;
-use super::text::is_valid;
+use crate::json_text::is_valid;
 use crate::rowwise::Rowwise;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StringArray, StructArray, new_empty_array};
 use arrow::buffer::OffsetBuffer;

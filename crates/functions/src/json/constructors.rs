@@ -2,9 +2,9 @@
 //!
 //! Each result is a VARIANT with PostgreSQL's text. That of `json` keeps the order of keys and its white space; that of `jsonb` is normalized.
 
-use super::path::{elements, members};
-use super::text::{is_valid, quoted, scalar};
 use crate::arguments::try_by_row;
+use crate::json_text::path::{elements, members};
+use crate::json_text::{is_valid, quoted, scalar};
 use crate::postgres::texts::{session_zone, text_of};
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringArray};
@@ -13,7 +13,7 @@ use datafusion_common::{Result, exec_datafusion_err, exec_err, plan_err};
 use datafusion_expr::{Expr, ScalarUDF, lit};
 use highwater_core::batch::opaque::Opaque::Variant;
 use highwater_core::batch::variant::{self, is_variant};
-use highwater_format::json::DEPTH_MAX;
+use highwater_format::json_scan::DEPTH_MAX;
 use highwater_pgtext::Zone;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! A few keys or elements are searched for in the text. For more, the members or elements of `whole` are indexed first.
 
-use super::path::{elements, member_of, members};
+use crate::json_text::path::{elements, member_of, members};
 use highwater_format::variant::numbers::canonical_number;
 use std::borrow::Cow;
 use std::collections::HashMap;

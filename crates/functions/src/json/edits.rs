@@ -3,9 +3,9 @@
 use super::constructors::documents;
 use super::operators::{is_string, path_at, path_types, types};
 use super::parts::{Members, without_duplicates};
-use super::path::{elements, members};
-use super::text::quoted;
 use crate::arguments::{texts, try_by_row};
+use crate::json_text::path::{elements, members};
+use crate::json_text::quoted;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::datatypes::{DataType, Int64Type};

@@ -3,8 +3,8 @@
 //! They get values that are JSON already. The state of a group is a text: its elements or members with commas between them. Results do not
 //! depend on the order of rows, so elements are sorted: numbers by value, before them `null` and booleans, then everything else as text.
 
-use super::path::{elements, members};
-use super::text::{canonical, quoted};
+use crate::json_text::path::{elements, members};
+use crate::json_text::{canonical, quoted};
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
 use highwater_core::error::{Error, Result};

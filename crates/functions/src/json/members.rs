@@ -1,8 +1,8 @@
 //! An index of the members of a column of JSON objects, so that several paths into one text cost one scan.
 
 use arrow::array::{Array, ArrayRef, AsArray};
-use highwater_format::json::field_order::FieldOrder;
-use highwater_format::json::scan::{Scanner, unquoted};
+use highwater_format::json_scan::field_order::FieldOrder;
+use highwater_format::json_scan::{Scanner, unquoted};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ops::Range;

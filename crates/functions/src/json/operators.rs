@@ -2,9 +2,9 @@
 
 use super::constructors::{documents, normalized_documents};
 use super::containment::{FEW_SEARCHES, contains};
-use super::path::{elements, member_of, members};
-use super::text::scalar;
 use crate::arguments::{by_row, texts, try_by_row};
+use crate::json_text::path::{elements, member_of, members};
+use crate::json_text::scalar;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, StringArray};
 use arrow::datatypes::DataType::{self, Boolean, Int32, Int64, Utf8};

@@ -2,7 +2,7 @@
 
 use super::constructors::documents;
 use super::operators::{column_of, types};
-use super::path::{elements, members};
+use crate::json_text::path::{elements, members};
 use crate::rowwise::Rowwise;
 use arrow::array::{ArrayRef, ListArray, MapArray, StringArray, StructArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};

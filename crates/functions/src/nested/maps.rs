@@ -1,7 +1,7 @@
 //! Flink's functions of maps, and those that take both arrays and maps. A key is in a map once: the last value that it is given counts.
 
 use super::lists::{Lists, common_element_type, comparable};
-use crate::json::variant;
+use crate::json_text::variants;
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, MapArray, StructArray, UInt32Array};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
@@ -235,7 +235,7 @@ fn item_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
 /// The element of an array at a position, from 1, or the value of a key in a map; NULL if there is none.
 fn item(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     if Opaque::of(columns[0].data_type()).is_some() {
-        return variant::item(&columns[0], &columns[1]);
+        return variants::item(&columns[0], &columns[1]);
     }
     let rows = columns[0].len();
     if let DataType::Map(..) = columns[0].data_type() {

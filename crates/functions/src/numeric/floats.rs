@@ -3,7 +3,7 @@
 //! Arrow tells -0.0 from 0.0, and sorts a NaN with a sign below all numbers. The NaN that x86 processors compute has that sign.
 
 use crate::Rowwise;
-use crate::json::variant::canonical_texts;
+use crate::json_text::variants::canonical_texts;
 use arrow::array::{Array, ArrayRef, AsArray, make_array};
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use datafusion_common::Result;

@@ -7,14 +7,19 @@ use super::interpreter::interpreter;
 use highwater_core::bundle;
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
+use highwater_core::text;
+use std::io::Write;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
 
 const REQUIREMENTS_CHECK: &str = include_str!("worker/requirements.py");
 
 /// The exit code of that script if a requirement is not met.
 const UNMET: i32 = 3;
+
+/// The depth at which requirements files are taken to include each other.
+const INCLUDE_DEPTH_MAX: usize = 16;
 
 static REGISTERED: Mutex<Vec<Weak<dyn Preload>>> = Mutex::new(Vec::new());
 
@@ -57,7 +62,16 @@ pub fn check_requirements(file: &str, folder: &Path) -> Result<()> {
         Error::invalid(format!("this version has no project, so it lacks the requirements in '{file}'"))
             .help("send it with `highwater submit`")
     })?;
-    let output = Command::new(&interpreter).args(["-c", REQUIREMENTS_CHECK]).arg(folder.join(file)).output();
+    let listed = with_included(&folder.join(file), INCLUDE_DEPTH_MAX)
+        .map_err(|error| error.within(format!("the requirements in '{file}' cannot be checked")))?;
+
+    let mut command = Command::new(&interpreter);
+    command.args(["-c", REQUIREMENTS_CHECK, file]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let output = command.spawn().and_then(|mut child| {
+        // If the script has failed before it reads, its own message says more.
+        let _ = child.stdin.take().expect("it is piped").write_all(listed.as_bytes());
+        child.wait_with_output()
+    });
     let output = output.map_err(|error| {
         Error::invalid(format!("Python cannot be started as '{python}': {error}"))
             .help("name an interpreter in HIGHWATER_PYTHON, or in a server's --python")
@@ -71,4 +85,18 @@ pub fn check_requirements(file: &str, folder: &Path) -> Result<()> {
         _ => Err(Error::invalid(format!("the requirements in '{file}' cannot be checked: {reason}"))
             .help("'python.requirements' names a requirements file or a pyproject.toml, relative to the definition")),
     }
+}
+
+/// The text of `file`, with each line `-r OTHER` replaced by the text of that file.
+fn with_included(file: &Path, depth_left: usize) -> Result<String> {
+    let depth_left = depth_left.checked_sub(1).ok_or_else(|| Error::invalid("the files include each other"))?;
+    let expand = |line: &str| {
+        let code = line.split(" #").next().unwrap_or_default().trim();
+        let Some(other) = code.strip_prefix("--requirement").or_else(|| code.strip_prefix("-r")) else {
+            return Ok(format!("{line}\n"));
+        };
+        let folder = file.parent().unwrap_or(file);
+        with_included(&folder.join(other.trim_start_matches([' ', '\t', '='])), depth_left)
+    };
+    text::read(file)?.lines().map(expand).collect()
 }

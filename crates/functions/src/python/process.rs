@@ -8,7 +8,7 @@ use super::message::Message;
 use super::{Kind, PythonFunction};
 use arrow::array::new_empty_array;
 use highwater_core::error::poison::lock;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::memory::{Account, Purpose};
 use highwater_plan::type_name;
 use nix::sys::signal::{Signal, killpg};
@@ -171,7 +171,12 @@ impl Process {
     }
 
     fn exchange(&self, function: &PythonFunction, kind: u8, body: &[&[u8]], timeout: Duration) -> Result<Vec<u8>> {
-        self.request(&function.name, kind, body, timeout)?.ok_or_else(|| timed_out(function))
+        // Only the failure of a scalar function is that of one row.
+        let is_scalar = !matches!(function.kind, Kind::Aggregate | Kind::Keyed);
+        let answer = self.request(&function.name, kind, body, timeout).map_err(|error| {
+            if is_scalar && error.kind() == ErrorKind::Data { error.with_cause(Cause::FailedCall) } else { error }
+        });
+        answer?.ok_or_else(|| timed_out(function))
     }
 
     /// Sends a request to the code called `name`. Returns the body of its result, or none after the `timeout`.

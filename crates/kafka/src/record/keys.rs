@@ -8,7 +8,7 @@ use arrow::util::display::array_value_to_string;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::{DeclaredField, same_name};
-use highwater_format::json::scan::{Scanner, unquoted};
+use highwater_format::json_scan::{Scanner, unquoted};
 use highwater_format::schemas::without_schema_id;
 use highwater_format::{BadRecord, Decode, Format};
 use serde_json::Value;

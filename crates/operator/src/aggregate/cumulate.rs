@@ -9,9 +9,9 @@ use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partial
 use super::open_panes::{OpenPanes, Partials, drain};
 use super::panes::Span;
 use super::windowed::{
-    self, Bounds, Feed, RESULT_ROWS, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
-    push_sliced,
+    self, Bounds, Feed, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
 };
+use crate::results::{RESULT_ROWS, push_sliced};
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;

@@ -4,7 +4,8 @@
 //! State: all keys. A delta has the keys that are new since the last delta.
 
 use super::grouped_accumulators::{Drained, GroupedAccumulators};
-use super::windowed::{Bounds, Feed, RESULT_ROWS, output_columns};
+use super::windowed::{Bounds, Feed, output_columns};
+use crate::results::RESULT_ROWS;
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::datatypes::{FieldRef, SchemaRef};

@@ -7,9 +7,11 @@
 //! State: a partial result for each key and pane. A delta has the newest ones of those that changed; the watermark tells which have expired.
 
 use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
-use super::panes::{Span, event_times};
+use super::panes::Span;
 use super::updating::are_empty;
-use super::windowed::{Bounds, output_columns, partials_of, push_sliced, rows_in_partials};
+use super::windowed::{Bounds, output_columns, partials_of, rows_in_partials};
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::free_list::FreeList;
 use crate::rows::segments::Segments;
 use arrow::array::{ArrayRef, AsArray, Int64Array};

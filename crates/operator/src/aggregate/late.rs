@@ -6,13 +6,13 @@
 //! sessions, saved and restored like those of the aggregate.
 
 use super::grouped_accumulators::restored_partials;
-use super::panes::{Span, event_times};
+use super::panes::Span;
 use super::session::open::{Item, OpenSessions};
 use super::session::{TABLE, delta_of, restore_sessions, span_of};
 use super::windowed::Bounds;
+use crate::event_time::event_times;
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use highwater_core::batch::event_time_type;
-use highwater_core::batch::{Batch, batch_of, take_rows};
+use highwater_core::batch::{Batch, batch_of, event_time_type, take_rows};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};

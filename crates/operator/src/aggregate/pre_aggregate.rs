@@ -5,7 +5,8 @@
 
 use super::grouped_accumulators::GroupedAccumulators;
 use super::panes::Span;
-use super::windowed::{cut_rows, partials_of, push_sliced};
+use super::windowed::{cut_rows, partials_of};
+use crate::results::push_sliced;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;

@@ -13,8 +13,10 @@ mod changes;
 pub mod open;
 
 use super::grouped_accumulators::{Drained, restored_partials};
-use super::panes::{Span, event_times};
-use super::windowed::{Bounds, Feed, RESULT_ROWS, keys_and_states, output_columns, push_sliced};
+use super::panes::Span;
+use super::windowed::{Bounds, Feed, keys_and_states, output_columns};
+use crate::event_time::event_times;
+use crate::results::{RESULT_ROWS, push_sliced};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use changes::SessionChanges;

@@ -10,9 +10,10 @@
 //! of all keys.
 
 use super::grouped_accumulators::{Drained, restored_partials};
-use super::windowed::{Bounds, Feed, RESULT_ROWS, output_columns};
-use crate::forgetting::{ChangeOrder, with_sign};
+use super::windowed::{Bounds, Feed, output_columns};
+use crate::results::RESULT_ROWS;
 use crate::rows::FastMap;
+use crate::rows::change_order::{ChangeOrder, with_sign};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, UInt32Array, make_comparator};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::kernels::cmp::distinct;

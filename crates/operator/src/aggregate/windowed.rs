@@ -9,10 +9,12 @@
 //! [`PreAggregate`]: super::pre_aggregate::PreAggregate
 
 use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
-use super::panes::{Span, cut_by_pane, cut_by_span, event_times};
+use super::panes::{Span, cut_by_pane, cut_by_span};
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray};
 use arrow::datatypes::{Int64Type, SchemaRef};
-use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, bytes_of};
+use highwater_core::batch::{Batch, batch_of, bytes_of};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Micros, Watermark};
@@ -30,9 +32,6 @@ const LARGE: usize = 1 << 15;
 
 /// Number of partial results of a pane from which they no longer wait for the end of their epoch.
 const DEFERRED_ROWS_MAX: usize = 1 << 15;
-
-/// Maximum number of rows in a batch of results.
-pub const RESULT_ROWS: usize = 4 * BATCH_ROWS;
 
 /// Makes a batch of partial results with the columns of `schema`. If `windowed`, the bounds of their window are the first columns.
 pub(crate) fn partials_of(span: Span, drained: Drained, windowed: bool, schema: &SchemaRef) -> Result<Batch> {
@@ -405,10 +404,4 @@ pub(crate) fn rows_in_partials(spec: &Aggregation, partials: &Batch) -> Result<u
 
 fn constant(micros: Micros, rows: usize) -> ArrayRef {
     Arc::new(TimestampMicrosecondArray::from_value(micros, rows))
-}
-
-pub(crate) fn push_sliced(batch: Batch, out: &mut Output) {
-    for from in (0..batch.num_rows()).step_by(RESULT_ROWS) {
-        out.push(batch.slice(from, RESULT_ROWS.min(batch.num_rows() - from)));
-    }
 }

@@ -5,13 +5,12 @@
 //! expired. A delta has the changes since the last one. If another state has the rows, the runtime takes no deltas (ADR 52).
 
 use super::changelog::ChangelogState;
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::rows::partitions::sort_by_time;
 use crate::rows::segments::should_merge;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::changes::{added, consolidated, negated, present_rows, weights};
-use highwater_core::batch::with_weight;
-use highwater_core::batch::{Batch, bytes_of, select_rows, take_rows};
+use highwater_core::batch::{Batch, bytes_of, select_rows, take_rows, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};

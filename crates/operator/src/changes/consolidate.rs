@@ -2,11 +2,10 @@
 //!
 //! No state is kept from one epoch to the next.
 
-use crate::aggregate::windowed::push_sliced;
+use crate::results::push_sliced;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::Batch;
 use highwater_core::batch::changes::{consolidated, with_unit_weights};
-use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};

@@ -3,7 +3,7 @@
 //! The steps before it free the state of a closed window by retracting its rows, and that must not remove its results. Its only state is
 //! the watermark.
 
-use crate::aggregate::panes::timestamps;
+use crate::event_time::timestamps;
 use arrow::array::{Array, TimestampMicrosecondArray};
 use highwater_core::batch::{Batch, select_rows};
 use highwater_core::error::Result;

@@ -3,11 +3,10 @@
 //! State: the sum of all changes so far. A delta has the changes since the last delta.
 
 use super::changelog::{ChangeBuffer, ChangelogState};
-use crate::aggregate::windowed::push_sliced;
+use crate::results::push_sliced;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::Batch;
 use highwater_core::batch::changes::{added, consolidated, present_rows};
-use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};

@@ -5,12 +5,12 @@
 //! the sums of open windows. A delta has the changes that came for them since the last delta.
 
 use super::changelog::{ChangeBuffer, ChangelogState};
-use crate::aggregate::panes::{Span, cut_by_span, event_times};
-use crate::aggregate::windowed::push_sliced;
+use crate::aggregate::panes::{Span, cut_by_span};
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use arrow::datatypes::SchemaRef;
-use highwater_core::batch::Batch;
 use highwater_core::batch::changes::{consolidated, present_rows};
-use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};

@@ -3,9 +3,9 @@
 //! The retraction of a row that is not held is dropped. State: each row with its multiplicity. A delta has the changes since the last one.
 
 use super::changelog::ChangelogState;
-use crate::aggregate::windowed::push_sliced;
-use crate::forgetting::ChangeOrder;
+use crate::results::push_sliced;
 use crate::rows::FastMap;
+use crate::rows::change_order::ChangeOrder;
 use crate::rows::stamped::StampedCoder;
 use arrow::array::Int64Array;
 use arrow::datatypes::SchemaRef;

@@ -5,8 +5,8 @@
 
 use super::changelog::ChangelogState;
 use super::collection_input::split_expired;
-use crate::aggregate::windowed::push_sliced;
-use crate::forgetting::ChangeOrder;
+use crate::results::push_sliced;
+use crate::rows::change_order::ChangeOrder;
 use crate::rows::{Bytes, FastMap};
 use arrow::array::Int64Array;
 use arrow::compute::concat_batches;

@@ -3,7 +3,7 @@
 //! A reduction emits nothing for input that leaves its results as they are. The index of results is in no checkpoint: it is rebuilt from
 //! the reduction's replay.
 
-use crate::aggregate::windowed::push_sliced;
+use crate::results::push_sliced;
 use crate::rows::encoded_changes::EncodedChanges;
 use crate::rows::multiset::{Footprint, Multiset};
 use crate::rows::{Bytes, FastMap};

@@ -28,7 +28,7 @@ pub use deltas::{DELETED_AT, VERSIONS, WAITING};
 pub use versions::NEVER;
 
 use super::window_join::SLICES;
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::rows::FastMap;
 use crate::rows::partitions::Partitions;
 use crate::rows::waiting::{Waiting, earlier_by, pending_rows};

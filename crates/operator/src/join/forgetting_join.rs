@@ -12,10 +12,11 @@
 pub mod merged_entries;
 
 use super::window_join::TABLES;
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
-use crate::forgetting::{ChangeOrder, forget_at_field, with_renewals};
+use crate::event_time::event_times;
+use crate::forgetting::{forget_at_field, with_renewals};
+use crate::results::push_sliced;
 use crate::rows::FastSet;
+use crate::rows::change_order::ChangeOrder;
 use crate::rows::stamped::StampedCoder;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int64Array, TimestampMicrosecondArray, new_null_array};
 use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};

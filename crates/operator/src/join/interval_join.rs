@@ -9,7 +9,7 @@
 mod index;
 
 use super::window_join::{SLICES, TABLES};
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::rows::key_table::columns_of;
 use crate::rows::row_store::RowStore;
 use crate::rows::timeline::Timeline;

@@ -6,7 +6,8 @@
 //! delta for windows that are still open.
 
 use super::hash_join::HashJoin;
-use crate::aggregate::panes::{Span, cut_by_span, event_times};
+use crate::aggregate::panes::{Span, cut_by_span};
+use crate::event_time::event_times;
 use crate::rows::batch_buffer::BatchBuffer;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;

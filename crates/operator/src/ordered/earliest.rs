@@ -6,8 +6,8 @@
 
 use super::key_expiry::KeyExpiry;
 use super::sort::Sort;
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::key_table::columns_of;
 use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray, UInt64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};

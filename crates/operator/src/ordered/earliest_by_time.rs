@@ -6,7 +6,7 @@
 //! State: the emitted keys, and the waiting rows of all others. A delta has the new ones of both.
 
 use super::earliest::Earliest;
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::rows::waiting::{TrackedWaiting, earlier_by, without_late_rows};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_core::batch::{Batch, batch_of};

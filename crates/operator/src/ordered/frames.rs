@@ -4,7 +4,7 @@
 mod picks;
 mod sums;
 
-use crate::aggregate::panes::timestamps;
+use crate::event_time::timestamps;
 use crate::float_sum::ExactFloatSum;
 use crate::rows::{prefetch, retain_flagged};
 use arrow::array::{Array, ArrayRef, Int8Array, Int64Array, UInt32Array};

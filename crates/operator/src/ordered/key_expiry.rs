@@ -1,6 +1,6 @@
 //! The event times at which the keys of a [deduplication](super::earliest) expire under `state_ttl`.
 
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::rows::waiting::without_expired_rows;
 use arrow::buffer::ScalarBuffer;
 use highwater_core::batch::Batch;

@@ -3,8 +3,8 @@
 //! Rows behind the previous epoch's watermark are dropped as late. State: the rows buffered until the watermark passes, and for each key
 //! its user state, its timers, and its next timer or expiry. The function's process is stateless.
 
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::key_table::columns_of;
 use crate::rows::keyed_rows::KeyedRows;
 use crate::rows::partitions::Partitions;

@@ -19,8 +19,8 @@ mod pattern;
 #[cfg(test)]
 mod tests;
 
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::key_table::columns_of;
 use crate::rows::partitions::Partitions;
 use crate::rows::prefetch;

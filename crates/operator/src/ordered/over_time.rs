@@ -12,9 +12,9 @@
 mod past_rows;
 
 use super::frames::{Frames, Run, earliest_time};
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
 use crate::changes::changelog::TABLE;
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::key_table::columns_of;
 use crate::rows::partitions::Partitions;
 use crate::rows::waiting::{DueRows, TrackedWaiting, earlier_by, without_late_rows};

@@ -5,9 +5,9 @@
 mod evaluator;
 mod pane;
 
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
 use crate::changes::changelog::{ChangelogState, TABLE};
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::encoded_changes::EncodedChanges;
 use crate::rows::waiting::without_expired_rows;
 use crate::rows::{Bytes, FastMap};

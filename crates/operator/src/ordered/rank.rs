@@ -5,8 +5,9 @@
 //! State: for each open window the first rows of each key, and up to as many again, or a batch, that are not compared with them yet. A
 //! delta has the first of the rows that came since the last delta, for each open window.
 
-use crate::aggregate::panes::{Span, cut_by_span, event_times};
-use crate::aggregate::windowed::push_sliced;
+use crate::aggregate::panes::{Span, cut_by_span};
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::batch_buffer::BatchBuffer;
 use arrow::array::{ArrayRef, UInt64Array};
 use arrow::compute::concat_batches;

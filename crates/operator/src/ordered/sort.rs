@@ -3,7 +3,7 @@
 //! To a pipeline an epoch is a set, so no step relies on the order of rows; only the reader of the output does. All rows come to one
 //! worker.
 
-use crate::aggregate::windowed::push_sliced;
+use crate::results::push_sliced;
 use crate::rows::partitions::{find_ties, prefix, sort_ties};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;

@@ -6,8 +6,8 @@
 //! Rows are kept sorted in buckets of one time to live. A row competes only with its own bucket and both neighbours, and all emitted rows
 //! are among the first N of their key in a bucket. State: the rows that a new one may compete with, and their ranks. A delta has the changed ones.
 
-use crate::aggregate::panes::event_times;
-use crate::aggregate::windowed::push_sliced;
+use crate::event_time::event_times;
+use crate::results::push_sliced;
 use crate::rows::FastMap;
 use crate::rows::encoded_changes::EncodedChanges;
 use crate::rows::waiting::without_expired_rows;

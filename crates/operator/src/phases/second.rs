@@ -1,7 +1,7 @@
 //! The second phase of a step with stored state: the step's own operator, with further inputs for what the first phase sends.
 
-use crate::aggregate::panes::event_times;
 use crate::changes::changelog;
+use crate::event_time::event_times;
 use crate::join::as_of::WAITING;
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{Int64Type, SchemaRef};

@@ -4,7 +4,7 @@
 //! forgotten the row: (-old, +new) restores it, (+new, -old) does not. The latter retraction is *trailing*, and is marked by a negated position.
 
 use super::{Bytes, FastMap};
-use crate::forgetting::ChangeOrder;
+use crate::rows::change_order::ChangeOrder;
 use arrow::array::{AsArray, Decimal128Array, Int64Array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Decimal128Type, Schema, SchemaRef};

@@ -1,7 +1,7 @@
 //! Rows that wait until the watermark has passed their event time.
 
 use super::partitions::sort_by_time;
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use arrow::buffer::ScalarBuffer;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;

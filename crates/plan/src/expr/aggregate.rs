@@ -230,7 +230,7 @@ impl AggregateUDFImpl for AggregateFunction {
 
     fn state_fields(&self, call: StateFieldsArgs) -> datafusion_common::Result<Vec<FieldRef>> {
         let unsupported = |what: &str, help: &str| {
-            let error = Error::invalid(format!("{what} in {}() is not supported", self.name)).help(help);
+            let error = Error::unsupported(format!("{what} in {}() is not supported", self.name)).help(help);
             Err(DataFusionError::External(Box::new(error)))
         };
         if call.is_distinct {

@@ -11,7 +11,7 @@ use datafusion_common::DataFusionError;
 use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::expressions::Literal;
 use highwater_core::batch::{Batch, format_bytes};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,8 +24,6 @@ const PIECE_BYTES: u64 = 4 << 20;
 
 /// Smaller constants do no harm if they are repeated for each row of a batch.
 const LARGE_LITERAL_BYTES: usize = 1 << 10;
-
-const TOO_MUCH: &str = "the query needs too much memory";
 
 thread_local! {
     static ALLOWANCE: RefCell<Option<Rc<Allowance>>> = const { RefCell::new(None) };
@@ -125,7 +123,8 @@ pub fn keeping_only_result(stages: impl FnOnce() -> Result<Option<Batch>>) -> Re
 
 /// The error of a query that has no room, for this `reason`.
 pub fn out_of_memory(reason: &str) -> Error {
-    Error::unavailable(format!("{TOO_MUCH}: {reason}"))
+    Error::unavailable(format!("the query needs too much memory: {reason}"))
+        .with_cause(Cause::QueryMemory)
         .help("select fewer rows or columns, make the query a materialized view, or raise 'memory_limit'")
 }
 
@@ -142,7 +141,7 @@ pub fn bytes_of(values: &ArrayRef) -> u64 {
 /// True for an [`out_of_memory`] that has passed through DataFusion.
 pub(super) fn is_refusal(error: &DataFusionError) -> bool {
     let DataFusionError::External(inner) = error.find_root() else { return false };
-    inner.downcast_ref::<Error>().is_some_and(|error| error.message().starts_with(TOO_MUCH))
+    inner.downcast_ref::<Error>().is_some_and(|error| error.cause() == Some(Cause::QueryMemory))
 }
 
 /// Computes `expr` for each row of `batch`, within the allowance of this thread if it has one.

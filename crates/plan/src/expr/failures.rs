@@ -23,7 +23,7 @@ use datafusion_physical_expr::utils::collect_columns;
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use highwater_core::batch::variant::variants_as_json;
 use highwater_core::batch::{Batch, WEIGHT};
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use std::fmt;
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ const VALUES_MAX: usize = 8;
 const CHARACTERS_MAX: usize = 60;
 
 /// The advice of an error that a row has caused in an expression.
-pub const GUARD_ADVICE: &str = "guard it with TRY_CAST or NULLIF, or SET 'expression_errors' to 'null' or 'bad_record'";
+const GUARD_ADVICE: &str = "guard it with TRY_CAST or NULLIF, or SET 'expression_errors' to 'null' or 'bad_record'";
 
 /// The first row of `batch` for which `attempt` fails, with its error. `attempt` is known to fail for the whole batch; `None` if it
 /// does not for a single row.
@@ -82,7 +82,7 @@ impl Expr {
             if error.kind() != ErrorKind::Data || error.advice().is_some() {
                 return error;
             }
-            error.help(GUARD_ADVICE)
+            error.help(GUARD_ADVICE).with_cause(Cause::FailedExpression)
         })
     }
 

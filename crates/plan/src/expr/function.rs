@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field, Fields, Schema};
 use datafusion_common::{DataFusionError, plan_err};
 use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use highwater_core::batch::{batch_of, from_arrow};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -185,7 +185,7 @@ fn values_of(outcomes: &ArrayRef) -> Result<ArrayRef> {
     if failures.null_count() < failures.len()
         && let Some(row) = (0..failures.len()).filter(is_selected).find(|row| failures.is_valid(*row))
     {
-        return Err(Error::data(failures.value(row)).help(FAILURE_ADVICE));
+        return Err(Error::data(failures.value(row)).help(FAILURE_ADVICE).with_cause(Cause::FailedCall));
     }
     nullif(outcomes.column(0), &is_null(outcomes).map_err(from_arrow)?).map_err(from_arrow)
 }

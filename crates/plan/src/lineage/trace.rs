@@ -1,7 +1,7 @@
 //! Follows the rows and each column of a plan from the sources through every step.
 
-use crate::canonical::actions::zone;
 use crate::canonical::{Encoder, Mode, Scope, named_columns, node, optional, unordered};
+use crate::canonical_actions::zone;
 use crate::expr::{Expr, OverCall};
 use crate::{
     Action, Aggregation, JoinKind, JoinScope, JoinStep, LookupStep, OutputColumn, Position, ReduceStep, Reduction,

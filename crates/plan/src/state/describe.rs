@@ -1,8 +1,8 @@
 //! Makes the descriptor of each step with state.
 
 use super::{Columns, Derivation, Formula, Kind, StateColumn, StateDescriptor};
-use crate::canonical::actions::zone;
 use crate::canonical::{Encoder, Mode, Scope, named_columns, node, optional, types};
+use crate::canonical_actions::zone;
 use crate::{Action, Aggregation, Emit, Plan, Step, StepId, Trace, legacy};
 use arrow::datatypes::{DataType, Schema};
 use std::collections::BTreeMap;

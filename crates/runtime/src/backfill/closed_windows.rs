@@ -9,7 +9,7 @@ use arrow::datatypes::{Field, Fields, Schema};
 use highwater_core::batch::{Batch, event_time_type, from_arrow, select_rows};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_operator::aggregate::panes::timestamps;
+use highwater_operator::event_time::timestamps;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Action, OutputColumn, Plan, StepId};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{Batch, batch_of, with_weight};
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
-use highwater_operator::aggregate::windowed::RESULT_ROWS;
+use highwater_operator::results::RESULT_ROWS;
 use highwater_operator::transform::insertions;
 use highwater_plan::Emit;
 use std::collections::BTreeMap;

@@ -13,7 +13,7 @@ use highwater_core::batch::keys::hash_rows;
 use highwater_core::batch::{Batch, take_rows};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Micros};
-use highwater_operator::aggregate::panes::event_times;
+use highwater_operator::event_time::event_times;
 use highwater_plan::{Action, Grouping, JoinKind, JoinScope, Plan, StepId};
 use std::collections::BTreeMap;
 use timely::container::CapacityContainerBuilder;

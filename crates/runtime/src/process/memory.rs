@@ -10,7 +10,7 @@ use super::control::RunControl;
 use super::huge_pages;
 use crate::metrics::{Metrics, usage};
 use highwater_core::batch::format_bytes;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_core::memory::{self, Part, Purpose};
 use highwater_plan::Plan;
 use mimalloc as _;
@@ -196,6 +196,7 @@ impl Monitor {
             // its neighbours may shrink or move away, and it may restore within its share
             let may_fit = used < container.limit / 4 * 3;
             let error = if may_fit { Error::unavailable(message) } else { Error::invalid(message) };
+            let error = error.with_cause(Cause::ContainerFull);
             return Err(error.help(ADVICE));
         }
         let pressure = if used > percent(SHORT_PERCENT) {

@@ -42,7 +42,7 @@ impl<'a> ExactlyOnceSinks<'a> {
     /// worker has a shard.
     pub fn stage(&mut self, id: StepId, sink: &SinkStep) -> Result<(Option<Encoder>, Option<SharedOutbox>)> {
         let local = self.local;
-        let place = |error: Error| error.within(format!("table \"{}\"", sink.table));
+        let place = |error: Error| error.within_sink(&sink.table);
         let checkpoints = local.mode.checkpoints_to().ok_or_else(|| {
             let error = Error::invalid("it is to be written exactly once, which needs checkpoints");
             place(error).help("SET 'checkpoint_store' to a directory")

@@ -35,7 +35,7 @@ pub(crate) fn forget_published(local: &Local, stored: &mut Stored, dry_run: &Sta
                 markers.for_each(|(shard, marker)| stored.forget_published(step, shard, marker));
             }
             Err(error) if decision.superseded.contains(&id) => {
-                return Err(error.within(format!("table \"{}\"", sink.table)));
+                return Err(error.within_sink(&sink.table));
             }
             // The records stay, and their publisher skips those that the target has.
             Err(_) => {}

@@ -6,7 +6,7 @@ use highwater_connector::schema_change::NarrowColumn;
 use highwater_connector::{Context, Delivery, Stager};
 use highwater_core::batch::Batch;
 use highwater_core::batch::display::values_of;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_plan::expr::first_failure;
 use highwater_plan::{Action, Plan, StepId};
 use std::cell::RefCell;
@@ -53,7 +53,7 @@ impl RowCheck {
                 Ok(stager) => check.stager = Some(RefCell::new(stager)),
                 // an at-least-once sink may work with a target that cannot be written exactly once
                 Err(error) if sink.delivery == Delivery::AtLeastOnce && error.kind() != ErrorKind::Unavailable => {}
-                Err(error) => return Err(error.within(format!("table \"{}\"", sink.table))),
+                Err(error) => return Err(error.within_sink(&sink.table)),
             }
         }
         Ok(check)
@@ -72,7 +72,7 @@ impl RowCheck {
     pub fn name_row(&self, row: &Batch, error: Error) -> Error {
         let values = row.project(&self.key).ok().and_then(|key| values_of(&key, 0, self.key.len()).ok());
         // databases name the row themselves
-        let Some(values) = values.filter(|_| !error.message().starts_with("row with ")) else { return error };
+        let Some(values) = values.filter(|_| error.cause() != Some(Cause::NamedRow)) else { return error };
         let describe = |(column, value): (&usize, Option<String>)| {
             let name = self.table.field(*column).name();
             let Some(value) = value else { return format!("{name} = NULL") };

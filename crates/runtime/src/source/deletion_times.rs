@@ -7,7 +7,7 @@ use highwater_core::batch::changes::weights;
 use highwater_core::batch::{Batch, batch_of, select_rows, with_types};
 use highwater_core::error::Result;
 use highwater_core::time::Watermark;
-use highwater_operator::aggregate::panes::{event_times, timestamps};
+use highwater_operator::event_time::{event_times, timestamps};
 use highwater_plan::TimeAttribute;
 use std::sync::Arc;
 

@@ -13,13 +13,12 @@ use arrow::datatypes::{Field, FieldRef, Int64Type, Schema, SchemaRef};
 use highwater_connector::bad::Refused;
 use highwater_connector::{Gives, RowOrder, Split};
 use highwater_core::batch::changes::weights;
-use highwater_core::batch::with_weight;
-use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
-use highwater_core::error::{Error, Result};
+use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows, with_weight};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_core::time::{Micros, Watermark, format_micros};
 use highwater_format::change::{omitted_columns, to_weighted_rows};
-use highwater_operator::aggregate::panes::{event_times, timestamps};
 use highwater_operator::changes::omitted_values::Omission;
+use highwater_operator::event_time::{event_times, timestamps};
 use highwater_plan::{Position, SourceStep};
 use std::cell::Cell;
 use std::ops::Range;
@@ -314,6 +313,7 @@ impl RowBuilder {
                 format_micros(at)
             ))
             .help(FUTURE_ADVICE)
+            .with_cause(Cause::UnfitValue)
         };
         // a retraction that has only the key has no event time
         let weights = self.weights(rows);

@@ -11,7 +11,7 @@ use highwater_core::batch::Batch;
 use highwater_core::batch::display::{CHARACTERS_MAX, shortened, values_of};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Micros, Watermark, format_micros};
-use highwater_operator::aggregate::panes::event_times;
+use highwater_operator::event_time::event_times;
 use highwater_plan::{Action, Grouping, Input, JoinScope, Plan, SourceStep, StepId, Transform, Windows};
 use std::collections::VecDeque;
 

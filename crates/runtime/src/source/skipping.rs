@@ -8,7 +8,7 @@ use arrow::datatypes::SchemaRef;
 use highwater_connector::bad::{Origin, Refused};
 use highwater_connector::{Context, Polled, Source, Split, SplitStart};
 use highwater_core::batch::Batch;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_plan::SourceStep;
 use highwater_start::repairs::{RecordId, has_stable_positions, split_digest};
 use highwater_start::suspect::Skip;
@@ -39,7 +39,7 @@ pub(crate) fn record_id(step: &SourceStep, split: &str, position: u64) -> Option
 /// Adds the ways past the bad record to `error`, if that has its position in `split`.
 pub(super) fn advise(error: Error, step: &SourceStep, split: &str, local: &Local) -> Error {
     let Some(position) = error.position() else { return error };
-    let is_named = step.bad.on_bad.is_tolerant() || error.advice().is_some_and(|advice| advice.contains("'on_error'"));
+    let is_named = step.bad.on_bad.is_tolerant() || error.cause() == Some(Cause::UnfitValue);
     let by_option = (!is_named).then_some("'on_error' = 'dead_letter(t)' sets all bad records of a table aside");
     local.advise_skip(error, by_option, record_id(step, split, position))
 }

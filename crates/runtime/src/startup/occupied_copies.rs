@@ -47,7 +47,7 @@ pub(super) fn find_occupied<'a>(
                 error.help("let the mirror read the table, so that it finds the rows of others; or set 'sink.shared' = 'true' in INTO")
             }
             Err(error) if error.kind() == ErrorKind::Invalid => error,
-            Err(error) => return Err(error.within(format!("table \"{}\"", sink.table))),
+            Err(error) => return Err(error.within_sink(&sink.table)),
         };
         occupied.push((*copy, sink, error));
     }
@@ -57,7 +57,7 @@ pub(super) fn find_occupied<'a>(
 /// Fails if a copy of a run without a store has rows of others. Such a run cannot set a table aside.
 pub(crate) fn refuse_occupied(local: &Local) -> Result<()> {
     match find_occupied(local, &StoredCopies::default(), None)?.into_iter().next() {
-        Some((_, sink, error)) => Err(error.within(format!("table \"{}\"", sink.table))),
+        Some((_, sink, error)) => Err(error.within_sink(&sink.table)),
         None => Ok(()),
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn expect_copies_accepted(
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Data) => {
                 refused.push((*copy, sink, error))
             }
-            Err(error) => return Err(error.within(format!("table \"{}\"", sink.table))),
+            Err(error) => return Err(error.within_sink(&sink.table)),
         }
     }
     set_aside(&refused, plan, store, manifest)
@@ -83,7 +83,7 @@ pub(super) fn set_aside(refused: &[Refusal], plan: &Plan, store: &Store, manifes
         // In a new definition, a copy that the user has to create is a mistake of theirs, and so is a target that refuses all tables.
         let is_fault_of_table = has_worked || (is_another_accepted && sink.sink.evolution().is_some());
         if !is_fault_of_table || !plan.is_of_mirror(&sink.table) {
-            return Err(error.clone().within(format!("table \"{}\"", sink.table)).external());
+            return Err(error.clone().within_sink(&sink.table).external());
         }
     }
     for (copy, _, error) in refused {

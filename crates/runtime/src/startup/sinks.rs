@@ -51,7 +51,7 @@ pub(super) fn prepare_replacements(plan: &Plan, beginning: &Beginning) -> Result
         plan.sinks().filter(|(id, sink)| beginning.backfill.replaces(*id) && !plan.is_of_mirror(&sink.table))
     {
         let prepared = sink.sink.evolution().map_or(Ok(()), |target| target.apply(&[SchemaChange::ReplaceRows]));
-        prepared.map_err(|error| error.within(format!("table \"{}\"", sink.table)))?;
+        prepared.map_err(|error| error.within_sink(&sink.table))?;
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ pub(crate) fn update_pins(local: &Local, log: &Log, previous: Option<&Manifest>,
             is_resumed: previous.is_some(),
             former_shards: with_table.map_or(0, |manifest| manifest.workers as usize),
         };
-        pinning.pin(&run, pins, &local.context).map_err(|error| error.within(format!("table \"{}\"", step.table)))?;
+        pinning.pin(&run, pins, &local.context).map_err(|error| error.within_sink(&step.table))?;
     }
     Ok(())
 }

@@ -49,7 +49,7 @@ pub(super) fn refuse_second_store(
 ) -> Result<()> {
     let Some((sinks, mut search)) = search_for_others(local, log, dry_run, options) else { return Ok(()) };
     for (sink, own) in sinks {
-        let within_table = |error: Error| error.within(format!("table \"{}\"", sink.table));
+        let within_table = |error: Error| error.within_sink(&sink.table);
         let found = match find_markers(&sink, own, &mut search) {
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(within_table(error)),
             // The sink needs the same access, and has better advice about it.
@@ -122,7 +122,7 @@ pub(super) fn refuse_abandoned_store(
     let help = format!(
         "run it there, or use its 'checkpoint_store' and 'pipeline.name'; to begin anew, remove that pipeline with its state, empty the targets and run `highwater state rm FILE --all`; {HOW_TO_SHARE}"
     );
-    Err(error.help(help).within(format!("table \"{table}\"")))
+    Err(error.help(help).within_sink(&table))
 }
 
 /// Refuses a restart of `generation` if a target has a marker that is ahead of the `log`. For a start from an earlier point, it records
@@ -151,7 +151,7 @@ pub(super) fn compare_markers(
     if *from != StartFrom::Latest {
         return Ok(());
     }
-    check_not_ahead(Some(marker), Some(last)).map_err(|error| error.within(format!("table \"{table}\"")))
+    check_not_ahead(Some(marker), Some(last)).map_err(|error| error.within_sink(&table))
 }
 
 /// The markers that the targets of `sinks` report within [`PATIENCE`], each with its table.

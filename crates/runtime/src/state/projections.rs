@@ -1,10 +1,12 @@
 //! Chooses the inputs of collections that store no rows, because these are columns of another step's state (ADR 52).
 
 use highwater_checkpoint::manifest::Projection;
+use highwater_connector::Gives;
 use highwater_operator::changes::upsert;
 use highwater_plan::copies::keeps_only_keys;
 use highwater_plan::{
-    Action, AggregateAlgorithm, Aggregation, CollectionInputStep, Emit, OutputColumn, Plan, Position, StepId, Transform,
+    Action, AggregateAlgorithm, Aggregation, CollectionInputStep, Emit, Input, OutputColumn, Plan, Position, StepId,
+    Transform,
 };
 use highwater_start::beginning::Beginning;
 
@@ -26,7 +28,7 @@ pub(crate) fn choose_projection(plan: &Plan, id: StepId, beginning: &Beginning) 
         return None;
     }
     let state = beginning.state_name(&origin.name).to_owned();
-    // earlier releases stored the rows of a table without their positions
+    // The stored rows of a table may lack their positions.
     let has_position = columns.iter().any(|column| Position::is_column(origin.schema.field(*column).name()));
     let projection = match &origin.action {
         Action::Upsert { every: false, .. } if !has_position && !keeps_only_keys(plan, origin_id) => {
@@ -75,19 +77,27 @@ fn project_aggregate(spec: &Aggregation, state: String, columns: &[usize]) -> Op
     Some(Projection { state, columns: columns.iter().map(of_output).collect::<Option<_>>()?, count_column })
 }
 
-/// False if the pipeline's history may have left step `id` with other rows than its `origin` has, or if it may return to 0.3.0.
+/// False if the pipeline's history may have left step `id` with other rows than its `origin` has.
 fn can_rely_on_origin(plan: &Plan, id: StepId, origin: StepId, beginning: &Beginning) -> bool {
     let Some(manifest) = &beginning.manifest else { return true };
-    // during a rolling upgrade, the first run on a new node may have to go back to an old one
-    let follows_upgrade = manifest.choices.is_none();
     let state = beginning.state_name(&plan.steps[origin].name);
     let mut sections = manifest.state.iter().flat_map(|object| &object.sections);
-    let has_untracked_rows =
+    let stores_untracked_rows =
         sections.any(|section| section.step == state && section.table.ends_with(upsert::UNTRACKED));
     let is_restored = |id: StepId| beginning.has_state(&plan.steps[id].name);
-    !follows_upgrade
-        && !has_untracked_rows
-        && (is_restored(origin) || !is_restored(id))
+    !stores_untracked_rows
+        && (is_restored(origin) || !(is_restored(id) || has_untracked_rows(plan, origin, beginning)))
         && beginning.backfill.has_exact_rows(id)
         && beginning.backfill.has_exact_rows(origin)
+}
+
+/// True if step `id`, of which the checkpoint has no state, keeps the newest rows of a source that had been read. Such a checkpoint is of
+/// a version that passed changes on without keeping them.
+pub(super) fn has_untracked_rows(plan: &Plan, id: StepId, beginning: &Beginning) -> bool {
+    let was_read = |input: &Input| match &plan.steps[input.from].action {
+        Action::Source(source) => source.source.gives() == Gives::Changes && beginning.splits(&source.table).is_some(),
+        _ => false,
+    };
+    let is_filled = beginning.backfill.takers.contains(&id);
+    matches!(plan.steps[id].action, Action::Upsert { .. }) && plan.steps[id].inputs.iter().any(was_read) && !is_filled
 }

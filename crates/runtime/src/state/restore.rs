@@ -6,7 +6,7 @@ use super::key_log::{compact_key_logs, passes_for_key_logs};
 use super::lowered::read_folded;
 use super::migration::read_migrated;
 use super::operator_state::OperatorState;
-use super::projections::choose_projection;
+use super::projections::{choose_projection, has_untracked_rows};
 use super::stored_state::{StoredState, fetch_in_order, visible_groups};
 use crate::context::checkpoints::Checkpoints;
 use crate::context::local::Local;
@@ -18,7 +18,6 @@ use bytes::Bytes;
 use highwater_checkpoint::decide::parts_of;
 use highwater_checkpoint::object::{self, ObjectRef, Section};
 use highwater_checkpoint::spilled::SpilledState;
-use highwater_connector::Gives;
 use highwater_core::error::{Error, Result};
 use highwater_core::state::records::Combine;
 use highwater_core::state::{Delta, Table, groups_of};
@@ -26,8 +25,7 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
 use highwater_plan::operator::if_implemented;
 use highwater_plan::state::Access;
-use highwater_plan::{Action, Input, Plan, Route, Step, StepId};
-use highwater_start::beginning::Beginning;
+use highwater_plan::{Action, Plan, Route, Step, StepId};
 use highwater_start::custom_state::{check_divisible, is_partitioned_custom};
 use highwater_start::lowered_watermarks::prunes_by_watermark;
 use std::collections::btree_map::Entry;
@@ -133,17 +131,6 @@ pub fn operator_states(local: &Local, indexes: &mut Indexes) -> Result<BTreeMap<
     }
     local.metrics.set_startup(local.worker, Startup::Opening);
     Ok(states)
-}
-
-/// True if step `id`, of which the checkpoint has no state, keeps the newest rows of a source that had been read. Such a checkpoint is of
-/// a version that passed changes on without keeping them.
-fn has_untracked_rows(plan: &Plan, id: StepId, beginning: &Beginning) -> bool {
-    let was_read = |input: &Input| match &plan.steps[input.from].action {
-        Action::Source(source) => source.source.gives() == Gives::Changes && beginning.splits(&source.table).is_some(),
-        _ => false,
-    };
-    let is_filled = beginning.backfill.takers.contains(&id);
-    matches!(plan.steps[id].action, Action::Upsert { .. }) && plan.steps[id].inputs.iter().any(was_read) && !is_filled
 }
 
 /// True if `step` runs on worker 0 alone, so that its state must not be partitioned by key.

@@ -5,7 +5,6 @@
 //!                                                   └─ ten minutes have passed ───┘
 //! ```
 
-use crate::cluster::features::Feature;
 use crate::cluster::record::{Definition, Ended, FirstStart, Name, Outcome};
 use crate::cluster::state::{Attempt, Pipeline};
 use crate::definition::upgrade::DryRun;
@@ -13,8 +12,9 @@ use crate::model::outputs::{Effect, OutputKind};
 use crate::node::Server;
 use crate::problem::Problem;
 use highwater_checkpoint::probation::has_passed_since;
-use highwater_core::error::Result;
+use highwater_core::error::{Cause, Result};
 use highwater_core::time::{Epoch, Micros};
+use highwater_start::captions::describe_table;
 
 /// The longest probation, from the first attempt of a version.
 const PROBATION: Micros = 10 * 60 * 1_000_000;
@@ -31,9 +31,6 @@ impl Server {
         let Some((first, earlier)) = last_change(pipeline).filter(|_| is_final && !is_pending) else { return end };
         let age = self.clock.wall() - first.at;
         let Some(error) = end.error.as_mut().filter(|_| age < RECENT_CHANGE) else { return end };
-        if self.state().node_without(Feature::Undo).is_some() {
-            return end;
-        }
         // A version inherits the records that its predecessor has not published, and a correction of the query does not replace them.
         let inherited = refused_checkpoint(error).filter(|refused| Some(*refused) <= first.checkpoint);
         let (suspect, earlier) = match inherited.map(|refused| change_before(pipeline, refused)) {
@@ -53,7 +50,9 @@ impl Server {
             }
         };
         // The earlier version would fail on the same records.
-        if undo.keep_records.iter().any(|sink| error.detail.starts_with(&format!("{sink}: checkpoint "))) {
+        if refused_checkpoint(error).is_some()
+            && error.sink.as_ref().is_some_and(|sink| undo.keep_records.contains(&describe_table(sink)))
+        {
             return end;
         }
 
@@ -115,7 +114,8 @@ fn last_change(pipeline: &Pipeline) -> Option<(&Attempt, u64)> {
 
 /// The checkpoint whose records a target has refused, if `error` is about that.
 fn refused_checkpoint(error: &Problem) -> Option<Epoch> {
-    error.detail.split_once("\": checkpoint ")?.1.split_once(", ")?.0.parse().ok()
+    let Cause::RefusedRecords { checkpoint } = error.cause? else { return None };
+    Some(checkpoint)
 }
 
 /// The version that has committed `checkpoint`, and the older one that ran before it.

@@ -29,6 +29,9 @@ pub struct OutdatedOutput {
     pub text: String,
     /// What to do about it
     pub help: String,
+    /// True if only a refill corrects it
+    #[serde(default)]
+    pub needs_refill: bool,
 }
 
 /// The reason why a view or sink is outdated
@@ -55,6 +58,7 @@ impl From<&InexactOutput> for OutdatedOutput {
         };
         OutdatedOutput {
             name: output.name.clone(),
+            needs_refill: output.needs_refill,
             kind: if output.is_view { OutputKind::View } else { OutputKind::Table },
             cause: match output.cause {
                 Inexact::EarlierQuery => OutdatedCause::EarlierQuery,

@@ -98,6 +98,12 @@ pub fn fills_table(statement: &str) -> bool {
 /// # Errors
 /// `Invalid` for a shell's statement that is not supported or incomplete.
 pub fn request(statement: &str) -> Result<Request> {
+    // The planner does not see a statement that is all comment.
+    let with_comments = Tokenizer::new(&DIALECT, statement).tokenize_with_location().unwrap_or_default();
+    if let Some((error, _)) = statements::find_swallowed_line(&with_comments) {
+        return Err(error);
+    }
+
     let tokens = tokens(statement);
     let tokens = match tokens.as_slice() {
         [all @ .., last] if last.token == Token::SemiColon => all,

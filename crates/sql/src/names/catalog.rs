@@ -8,12 +8,11 @@ use super::tables::{TableDef, TableRead, ViewDef, ViewRead, WorkTable};
 use super::values::arithmetic::Arithmetic;
 use super::values::external_aggregates::ExternalAggregate;
 use super::values::flink::Precisions;
-use super::values::flink_casts;
-use super::values::lambdas;
 use super::values::other_types::InferredTypes;
 use super::values::postgres::{self, PostgresOperators};
 use super::values::variant_origins::InferredTables;
 use super::values::variants::VariantOperators;
+use super::values::{flink_casts, lambdas};
 use crate::text::calls;
 use crate::text::reads::Reads;
 use crate::text::settings::Dialect;
@@ -29,7 +28,7 @@ use datafusion_expr::{
     AggregateUDF, Expr, ExprSchemable, GetFieldAccess, HigherOrderUDF, ScalarUDF, TableSource, WindowUDF,
 };
 use datafusion_functions::core::planner::CoreFunctionPlanner;
-use highwater_core::error::{Error, nearest};
+use highwater_core::error::{Cause, Error, nearest};
 use highwater_functions::{self as functions, FlinkCalls, large_results};
 use highwater_plan::expr::{AggregateFunction, ScalarFunction};
 use highwater_plan::operator::CustomOperator;
@@ -220,6 +219,9 @@ impl Catalog {
         };
         let scalars = datafusion_functions::all_default_functions()
             .into_iter()
+            // Ours is a synonym of AT TIME ZONE, and knows more names of zones.
+            .filter(|function| function.name() != "timezone")
+            .map(functions::numeric::whole::keeping_scale)
             .chain(datafusion_functions_nested::all_default_nested_functions());
         catalog.add_scalars(scalars);
         let aggregates = datafusion_functions_aggregate::all_default_aggregate_functions().into_iter();
@@ -409,7 +411,7 @@ impl Catalog {
         if nearest(name.table(), self.tables.keys().chain(self.views.keys()).map(String::as_str)).is_some() {
             return error;
         }
-        Error::invalid(format!("unknown table '{name}'")).help(format!(
+        Error::invalid(format!("unknown table '{name}'")).with_cause(Cause::UnknownTable).help(format!(
             "declare it with CREATE TABLE; or, to read a materialized view of pipeline '{}', submit this definition to a server \
              that has the view, or list both pipelines in a highwater.toml",
             name.schema().unwrap_or_default()
@@ -419,7 +421,7 @@ impl Catalog {
     /// The error for a table that does not exist.
     pub fn unknown_table(&self, name: &str) -> Error {
         let names = || self.tables.keys().chain(self.views.keys()).map(String::as_str);
-        let error = Error::invalid(format!("unknown table '{name}'"));
+        let error = Error::invalid(format!("unknown table '{name}'")).with_cause(Cause::UnknownTable);
         match nearest(name, names()) {
             Some(near) => error.help(format!("did you mean '{near}'?")),
             None if ["from", "group", "order", "select", "table", "where"].contains(&name) => {

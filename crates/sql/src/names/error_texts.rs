@@ -3,6 +3,7 @@
 //! `tests/suite/library_errors/mod.rs` provokes each text, and those that [`rephrase`](super::rephrase) rewords.
 
 use datafusion_common::{Column, DataFusionError, SchemaError};
+use highwater_core::error::Cause;
 
 /// True for the errors about two columns of a SELECT with the same name.
 pub(crate) fn is_name_clash(error: &DataFusionError) -> bool {
@@ -53,4 +54,21 @@ pub(crate) fn unknown_qualifier(error: &DataFusionError) -> Option<&str> {
 pub(crate) fn may_be_about_null(error: &DataFusionError) -> bool {
     let text = error.to_string();
     ["must appear in the GROUP BY", "NULL", "Null"].iter().any(|words| text.contains(words))
+}
+
+/// The cause of `error`, if it is one that callers tell apart.
+pub(crate) fn cause_of(error: &DataFusionError) -> Option<Cause> {
+    match error.find_root() {
+        DataFusionError::SchemaError(error, _) => match error.as_ref() {
+            SchemaError::FieldNotFound { .. } => Some(Cause::UnknownColumn),
+            SchemaError::AmbiguousReference { .. } => Some(Cause::AmbiguousColumn),
+            _ => None,
+        },
+        DataFusionError::NotImplemented(_) => Some(Cause::Unsupported),
+        DataFusionError::Plan(text) if text.contains("must appear in the GROUP BY") => Some(Cause::UngroupedColumn),
+        DataFusionError::Plan(text) | DataFusionError::Execution(text) if text.contains("supported") => {
+            Some(Cause::Unsupported)
+        }
+        _ => None,
+    }
 }

@@ -1,10 +1,11 @@
 //! Rephrases DataFusion's errors: with SQL names of types, and with advice.
 
+use super::error_texts::cause_of;
 use super::from::windows::WINDOW_COLUMNS;
 use crate::text::place::{Text, lower_first};
 use arrow::datatypes::DataType;
 use datafusion_common::{DataFusionError, SchemaError};
-use highwater_core::error::{Error, nearest};
+use highwater_core::error::{Cause, Error, nearest};
 use highwater_plan::{generated_names, type_name};
 use regex::{Captures, Regex};
 use sqlparser::tokenizer::{Location, Span};
@@ -16,21 +17,15 @@ impl Text<'_> {
     pub(crate) fn datafusion_error(&self, error: DataFusionError, otherwise: Span) -> Error {
         let span = known_span(&error).unwrap_or(otherwise);
         let own_error = find_error(&error).unwrap_or_else(|| {
-            let (text, help) = rephrase(&error);
-            let quoted = self.excerpt(Span::new(span.start, span.start)).quoted();
-            let help = match (quoted, help) {
-                (Some(text), Some(help)) if !help.starts_with("did you mean") => {
-                    Some(format!("a string needs single quotes: '{text}'; double quotes are for identifiers"))
+            let own = rephrase(&error);
+            match self.excerpt(Span::new(span.start, span.start)).quoted() {
+                Some(text) if own.advice().is_some() && nearest_column(&error).is_none() => {
+                    own.help(format!("a string needs single quotes: '{text}'; double quotes are for identifiers"))
                 }
-                _ if text.starts_with("unknown column") && self.is_before_lambda_arrow(span) => Some(
-                    "if this is a lambda: only transform, filter, reduce, any_match, all_match and array_first take one, after the array"
-                        .to_owned(),
+                _ if own.cause() == Some(Cause::UnknownColumn) && self.is_before_lambda_arrow(span) => own.help(
+                    "if this is a lambda: only transform, filter, reduce, any_match, all_match and array_first take one, after the array",
                 ),
-                (_, help) => help,
-            };
-            match help {
-                Some(help) => Error::invalid(text).help(help),
-                None => Error::invalid(text),
+                _ => own,
             }
         });
         self.error_over(own_error.with_texts(generated_names::hide), span)
@@ -171,7 +166,9 @@ const RULES: &[Rule] = &[
     }),
     (r"argument types '(\w+)\((.*?)\)'\. You might", |c| {
         let types: Vec<String> = split_types(&c[2]).into_iter().map(sql).collect();
-        (format!("function '{}' does not take {}", &c[1], types.join(", ")), "")
+        let has_variant = types.iter().any(|name| name.split([' ', ',']).any(|word| word.starts_with("VARIANT")));
+        let help = if has_variant { "cast the VARIANT first: CAST(payload.price AS DOUBLE)" } else { "" };
+        (format!("function '{}' does not take {}", &c[1], types.join(", ")), help)
     }),
 ];
 
@@ -179,12 +176,12 @@ static COMPILED: LazyLock<Vec<Regex>> =
     LazyLock::new(|| RULES.iter().map(|(rule, _)| Regex::new(rule).expect("the rules are tested")).collect());
 
 /// Rephrases DataFusion's error, with advice if there is any.
-pub(crate) fn rephrase(error: &DataFusionError) -> Rephrased {
-    match error.find_root() {
+pub(crate) fn rephrase(error: &DataFusionError) -> Error {
+    let (message, help) = match error.find_root() {
         DataFusionError::SchemaError(schema_error, _) => match schema_error.as_ref() {
             SchemaError::FieldNotFound { field, valid_fields } => {
                 let names: Vec<&str> = valid_fields.iter().map(|field| field.name()).collect();
-                let help = match nearest(field.name(), names.iter().copied()) {
+                let help = match nearest_column(error) {
                     _ if field.name().ends_with(['#', '@']) => {
                         "write a space before an operator that begins with # or @".into()
                     }
@@ -207,7 +204,16 @@ pub(crate) fn rephrase(error: &DataFusionError) -> Rephrased {
             other => (lower_first(&other.to_string()), None),
         },
         root => in_our_words(&root.strip_backtrace()),
-    }
+    };
+    let rephrased = help.into_iter().fold(Error::invalid(message), Error::help);
+    cause_of(error).into_iter().fold(rephrased, Error::with_cause)
+}
+
+/// The column that was probably meant, if `error` is about an unknown one.
+fn nearest_column(error: &DataFusionError) -> Option<&str> {
+    let DataFusionError::SchemaError(error, _) = error.find_root() else { return None };
+    let SchemaError::FieldNotFound { field, valid_fields } = error.as_ref() else { return None };
+    nearest(field.name(), valid_fields.iter().map(|field| field.name()))
 }
 
 /// Advice that lists the columns `names`. A computed column without an alias has DataFusion's text of it as its name, and is left out.
@@ -244,10 +250,7 @@ fn in_our_words(text: &str) -> Rephrased {
     for ((_, rewrite), rule) in RULES.iter().zip(COMPILED.iter()) {
         if let Some(found) = rule.captures(text) {
             let (message, help) = rewrite(&found);
-            if message.contains("does not take") && message.contains(" VARIANT") {
-                return (message, Some("cast the VARIANT first: CAST(payload.price AS DOUBLE)".to_owned()));
-            }
-            return (message, candidates.or_else(|| (!help.is_empty()).then(|| help.to_owned())));
+            return (message, if help.is_empty() { candidates } else { Some(help.to_owned()) });
         }
     }
     let text = text.split_once(": ").filter(|(kind, _)| kind.contains("rror")).map_or(text, |(_, rest)| rest);

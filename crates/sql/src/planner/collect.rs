@@ -15,8 +15,7 @@ use datafusion_expr::expr::AggregateFunction;
 use datafusion_expr::logical_plan::{Aggregate, FetchType, RecursiveQuery, TableScan};
 use datafusion_expr::{Expr as Logical, ExprSchemable, cast, lit, when};
 use datafusion_functions_aggregate::expr_fn::sum;
-use highwater_core::batch::WEIGHT;
-use highwater_core::batch::with_weight;
+use highwater_core::batch::{WEIGHT, with_weight};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_plan::expr::from_datafusion;
@@ -290,7 +289,7 @@ impl Planner<'_> {
                 && highwater_plan::expr::AggregateFunction::is_external(func)
             {
                 let (name, changing) = (func.name(), self.changing(stream.base));
-                return Err(Error::invalid(format!(
+                return Err(Error::unsupported(format!(
                     "{name}() over {changing} is not supported: an aggregate in Python cannot retract rows"
                 ))
                 .help("declare a scalar function that takes an ARRAY, and call it as f(array_agg(x))"));

@@ -84,7 +84,7 @@ impl Planner<'_> {
             _ => None,
         };
         if let Some(what) = unsupported {
-            return Err(Error::invalid(format!("{what} {} are not supported", self.changing(stream.base)))
+            return Err(Error::unsupported(format!("{what} {} are not supported", self.changing(stream.base)))
                 .help("TUMBLE, HOP and CUMULATE use the rows that are current when a window closes; later changes are dropped and counted"));
         }
         if stream.pending.is_some() {

@@ -22,6 +22,7 @@ mod lateral_aggregates;
 mod limited_queries;
 pub(crate) mod multiset;
 mod nullable_failures;
+pub(super) mod opaque_calls;
 mod optimizer;
 mod own_arrays;
 mod postgres;
@@ -36,12 +37,12 @@ mod temporal_filters;
 mod variant_keys;
 mod volatile_calls;
 
-use crate::legacy::subqueries::refuse_correlated_set_operations;
 use crate::names::catalog::Catalog;
 use crate::names::from::{temporal, windows};
 use crate::names::spelling::Speller;
 use crate::names::time::{clock, processing_time, time_zone};
 use crate::names::values::{array_queries, by_type, doubles, flink_casts, operands, rounding, simplifier, uuids};
+use crate::queries::legacy::subqueries::refuse_correlated_set_operations;
 use crate::text::settings::Dialect;
 use datafusion_common::Result;
 use datafusion_expr::Expr;
@@ -66,7 +67,7 @@ pub(super) fn complete_plan(plan: LogicalPlan, speller: &Speller, catalog: &Cata
     let plan = simplifier::map_expressions(plan, array_queries::aggregate_arrays)?;
     // Literals that are compared with a UUID get its form. Before the passes that wrap their operands.
     let plan = uuids::normalize_literals(plan)?;
-    // Calls over inferred columns keep the meaning of earlier releases. Before the passes that read types, as it changes some.
+    // Calls over inferred columns follow their other types. Before the passes that read types, as it changes some.
     let plan = inferred_types::rewrite_calls(plan, &catalog.inferred_types)?;
     // Operators, casts and calls get PostgreSQL's results. Before the passes that read types, some of which it changes.
     let plan = if let Dialect::Postgres(zone) = dialect { postgres::rewrite_values(plan, zone)? } else { plan };

@@ -52,7 +52,7 @@ impl Session<'_> {
         for Finding { constant, error, statement, is_guarded } in search.findings {
             let span = locate(&constant, self.text.sql, statement).unwrap_or(Span::new(statement, statement));
             if is_guarded || tolerates_failures {
-                let (place, message) = (self.text.place(span.start), rephrase(&error).0.replace('\n', " "));
+                let (place, message) = (self.text.place(span.start), rephrase(&error).message().replace('\n', " "));
                 let warning =
                     format!("{place}: the call with '{constant}' fails for each row that reaches it: {message}");
                 if !warnings.contains(&warning) {

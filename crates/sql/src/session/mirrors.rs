@@ -29,7 +29,7 @@ use highwater_connector::mirror_copy::MirrorCopy;
 use highwater_connector::schema_change::TableSchema;
 use highwater_connector::table_status::TableStatus;
 use highwater_connector::{CONNECTOR, Connector, Context, OptionSpec, OptionText, Options, Preset, Takes};
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::time::SystemClock;
 use highwater_plan::mirrors::{Mirror as FollowedMirror, RefusedCopy, SharedFilter, digest_of};
 use highwater_plan::{Choices, Connectors, Plan};
@@ -239,9 +239,9 @@ impl<'a> Mirror<'a> {
             // The run would never take these tables up.
             let refusal = |table: &DescribedTable| Some(table.obstacle.clone()?.about(&table.table.option_value));
             let advise_store = |error: Error| match error.advice().map(str::to_owned) {
-                Some(advice) if self.follows_migrations() && mode == Mode::Fixed => {
-                    error.help(format!("{advice}; or SET 'checkpoint_store', and the mirror starts without it"))
-                }
+                Some(advice) if self.follows_migrations() && mode == Mode::Fixed => error
+                    .help(format!("{advice}; or SET 'checkpoint_store', and the mirror starts without it"))
+                    .with_cause(Cause::NoCheckpointStore),
                 _ => error,
             };
             Error::join(unmatched.into_iter().chain(tables.iter().filter_map(refusal)).map(advise_store).collect())

@@ -5,7 +5,6 @@
 //! are among the plan's choices, so a restart does not sample again.
 
 mod completion;
-mod conflicts;
 mod fallback;
 pub(crate) mod fields;
 mod stored;
@@ -19,8 +18,8 @@ use super::Session;
 use super::offline::first_unset_reference;
 use super::tables::check_options;
 use super::views::distinct_names;
-use crate::legacy::inference;
 use crate::names::values::variant_origins::Origin;
+use crate::session::legacy::inference;
 use crate::text::create_table::{ColumnKind, ColumnText, CreateTable, typed};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
@@ -68,12 +67,10 @@ impl Session<'_> {
             table.columns = inherited.iter().filter(is_new).chain(&own).cloned().collect();
             let base = self.choices.columns.get(table.inherits_from.as_deref().unwrap_or_default());
             base.into_iter().for_each(|base| table.add_inferred_options(&base.options));
-            let types = &mut self.catalog.inferred_types;
-            for others in [&mut types.kept, &mut types.of_0_3] {
-                let mut inherited = others.of_relation(table.inherits_from.as_deref().unwrap_or_default());
-                inherited.retain(|column, _| own.iter().all(|own| normal(&own.name) != *column));
-                others.set(&normal(&table.name), inherited);
-            }
+            let others = &mut self.catalog.inferred_types.kept;
+            let mut inherited = others.of_relation(table.inherits_from.as_deref().unwrap_or_default());
+            inherited.retain(|column, _| own.iter().all(|own| normal(&own.name) != *column));
+            others.set(&normal(&table.name), inherited);
             if let Some(base) = table.inherits_from.as_ref().and_then(|base| self.definitions.get(base)) {
                 let names = with_names(&base.schema);
                 table.take_catalog_key(&Vec::from_iter(
@@ -93,7 +90,6 @@ impl Session<'_> {
             let columns = match self.columns_of_query(query, at) {
                 Ok((mut columns, text_types)) => {
                     if let Some(options) = &options {
-                        self.check_existing_target(&name, &columns, options, connectors)?;
                         self.choose_target_types(&name, &mut columns, text_types, options, connectors)?;
                     }
                     columns
@@ -112,22 +108,22 @@ impl Session<'_> {
             let error = error.help("set it, or declare the columns after the table's name: (id BIGINT, …)");
             return self.leave_out(table, self.text.error_at(error, at), connectors);
         };
-        let input = self.input_digest(&options);
+        let input = self.input_digest(&name, &options);
         // Databases and lakes have no format. They are asked at each start, because their own schema decides what can be read.
         let is_stored = format_name(&options).is_some();
-        if has_metadata && !self.infers_beside_metadata(&name, &input, is_stored) {
+        if has_metadata && !self.infers_beside_metadata(&name) {
             return Ok(());
         }
         let mut key = String::new();
         let found = match self.chosen_columns(&name, &input).filter(|_| is_stored) {
             Some(columns) => self.grown_columns(&name, columns),
             None => match sample(&options, self.settings.inference_sample.unwrap_or(RECORDS), connectors) {
-                Ok(Sample::Table(described)) => return self.declare_from_catalog(table, described, &input),
+                Ok(Sample::Table(described)) => return self.declare_from_catalog(table, described, &options),
                 sample => {
-                    let released = sample
+                    let sampled = sample
                         .inspect(|sample| key = sampled_key(sample))
                         .and_then(|sample| self.columns_of_sample(sample, &options, &name));
-                    self.choose_complete_columns(&name, &input, released, &options, connectors)
+                    self.choose_complete_columns(&name, &input, sampled, &options, connectors)
                 }
             },
         };
@@ -163,7 +159,7 @@ impl Session<'_> {
             }
         };
         self.declare(table, columns, !self.catalog.rules.has(Old::LooseInference))?;
-        self.note_other_types(&name, &options, at);
+        self.note_other_types(&name, &options);
         table.take_catalog_key(&Vec::from_iter(key.lines()));
         table.columns_inferred = true;
         let origin = if table.catalog.is_some() {
@@ -185,28 +181,30 @@ impl Session<'_> {
         (translated.wrong.is_empty() && check_options(&options, connectors).is_empty()).then_some(options)
     }
 
-    /// True if the current table gets the types that 0.3.0 inferred.
-    fn infers_as_released(&self) -> bool {
-        self.settings.legacy_inference || self.catalog.rules.has(Old::LossyInference)
-    }
-
     /// See [`InferredColumns::input`](highwater_plan::InferredColumns::input). Addresses and credentials are left out, because they change while the data stays the same.
-    fn input_digest(&self, options: &Options) -> String {
+    fn input_digest(&self, table: &str, options: &Options) -> String {
         let selects_data = |name: &str| {
             let name = name.strip_prefix("value.").unwrap_or(name);
             ["connector", "path", "topic", "topic-pattern", "table-name", "format", "avro.schema", "schema.registry.id"]
                 .contains(&name)
                 || ["csv.", "protobuf."].iter().any(|prefix| name.starts_with(prefix))
         };
-        let mut digest = blake3::Hasher::new();
-        digest.update(&[self.settings.legacy_inference, self.catalog.rules.has(Old::LooseInference)].map(u8::from));
-        for (name, option) in options.all().filter(|(name, _)| selects_data(name)) {
-            digest.update(format!("{name}\0{}\0", option.text).as_bytes());
-        }
-        if let Some(records) = self.settings.inference_sample {
-            digest.update(records.to_string().as_bytes());
-        }
-        digest.finalize().to_hex()[..16].to_owned()
+        let digest = |is_lossy: bool| {
+            let mut digest = blake3::Hasher::new();
+            digest.update(&[is_lossy, self.catalog.rules.has(Old::LooseInference)].map(u8::from));
+            for (name, option) in options.all().filter(|(name, _)| selects_data(name)) {
+                digest.update(format!("{name}\0{}\0", option.text).as_bytes());
+            }
+            if let Some(records) = self.settings.inference_sample {
+                digest.update(records.to_string().as_bytes());
+            }
+            digest.finalize().to_hex()[..16].to_owned()
+        };
+
+        // Columns that were stored under a retired setting have it in their digest, and must not be inferred again.
+        let lossy = digest(true);
+        let is_lossy = self.samples.borrow().chosen.get(table).is_some_and(|chosen| chosen.input.ends_with(&lossy));
+        if is_lossy { lossy } else { digest(false) }
     }
 
     /// The columns that a checkpoint or an earlier attempt at planning has for table `name` with this `input`.
@@ -215,17 +213,12 @@ impl Session<'_> {
         stored::decode(&samples.chosen.get(name).filter(|chosen| chosen.input == input)?.columns)
     }
 
-    /// Chooses `columns` for table `name`, unless it has some already. `legacy` are tried if the definition is refused with them.
-    fn choose_columns(&self, name: &str, input: &str, columns: Columns, legacy: Option<Columns>) -> Result<Columns> {
+    /// Chooses `columns` for table `name`, unless it has some already.
+    fn choose_columns(&self, name: &str, input: &str, columns: Columns) -> Result<Columns> {
         if let Some(chosen) = self.chosen_columns(name, input) {
             return Ok(chosen);
         }
-        let encode = |columns: &[Field]| stored::inferred_columns(input, columns);
-        let mut samples = self.samples.borrow_mut();
-        samples.chosen.insert(name.to_owned(), encode(&columns)?);
-        if let Some(legacy) = legacy.filter(|legacy| *legacy != columns) {
-            samples.legacy.insert(name.to_owned(), encode(&legacy)?);
-        }
+        self.samples.borrow_mut().chosen.insert(name.to_owned(), stored::inferred_columns(input, &columns)?);
         Ok(columns)
     }
 
@@ -235,10 +228,16 @@ impl Session<'_> {
     }
 
     /// Gives `table` the columns of `described`, and its key unless it declares one.
-    fn declare_from_catalog(&mut self, table: &mut CreateTable, described: CatalogTable, input: &str) -> Result<()> {
-        let columns = catalog_columns(&described, !self.infers_as_released());
+    fn declare_from_catalog(
+        &mut self,
+        table: &mut CreateTable,
+        described: CatalogTable,
+        options: &Options,
+    ) -> Result<()> {
+        let columns = catalog_columns(&described, !self.catalog.rules.has(Old::LossyInference));
         let columns =
-            self.choose_columns(&normal(&table.name), input, columns, Some(catalog_columns(&described, false)))?;
+            self.with_lossy_types(&normal(&table.name), columns, || Ok(catalog_columns(&described, false)))?;
+        self.note_rich_types(&columns, options);
         self.declare(table, columns, false)?;
         self.catalog.inferred_tables.insert(normal(&table.name), Origin::Database);
         table.add_catalog_table(&CatalogTable { columns: Vec::new(), ..described })?;
@@ -250,18 +249,16 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// The columns that `sample` shows of table `name` with `options`, and those of 0.3.0 if they may differ. There are none if its
-    /// records have no field names.
-    fn columns_of_sample(&self, sample: Sample, options: &Options, name: &str) -> Result<(Columns, Option<Columns>)> {
+    /// The columns that `sample` shows of table `name` with `options`. There are none if its records have no field names.
+    fn columns_of_sample(&mut self, sample: Sample, options: &Options, name: &str) -> Result<Columns> {
         if self.catalog.rules.has(Old::LooseInference) {
-            return Ok((inference::columns(sample)?, None));
+            return inference::columns(sample);
         }
         let usage = usage::of(self.text.sql);
-        let mode = if self.infers_as_released() { Mode::Legacy } else { Mode::Lossless(&usage) };
+        let mode = if self.catalog.rules.has(Old::LossyInference) { Mode::Legacy } else { Mode::Lossless(&usage) };
         let (columns, inferred) = infer(&sample, options, mode)?;
         inferred.log_warnings(&format!("table \"{name}\""));
-        let legacy = if self.infers_as_released() { None } else { infer(&sample, options, Mode::Legacy).ok() };
-        Ok((columns, legacy.map(|(columns, _)| columns)))
+        self.with_lossy_types(name, columns, || Ok(infer(&sample, options, Mode::Legacy)?.0))
     }
 
     /// The columns that `query`, which fills a table at `start`, gives, and their [types as text](Session::text_types).

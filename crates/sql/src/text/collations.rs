@@ -30,7 +30,7 @@ pub(super) fn remove_collations(text: Text, mut tokens: Vec<TokenWithSpan>) -> R
             continue;
         };
         if !is_byte_order(name) {
-            let error = Error::invalid(format!("collation \"{name}\" is not supported")).help(ADVICE);
+            let error = Error::unsupported(format!("collation \"{name}\" is not supported")).help(ADVICE);
             return Err(text.error_over(error, tokens[place + length - 1].span));
         }
         tokens.drain(place..place + length);

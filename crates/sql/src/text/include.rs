@@ -8,7 +8,7 @@ use super::place::{Text, offset, origin_line};
 use super::tokens::is_words;
 use highwater_core::bundle;
 use highwater_core::error::{Error, Result};
-use highwater_format::text;
+use highwater_core::text;
 use sqlparser::tokenizer::{Token, Tokenizer};
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -83,10 +83,11 @@ fn insert(text: Text, within: &Path, base: &Path, seen: &mut Vec<File>) -> Resul
         copied = offset(text.sql, end);
         if File::new(&written, &path).add_to(seen) {
             let sql = bundle::read(&written, &path).map_err(|error| text.error_over(error, file.span))?;
-            let sql = sql.map_err(|error| Error::invalid(error.to_string())).and_then(text::decode);
+            let sql = sql.map_err(|error| Error::invalid(error.to_string())).and_then(|bytes| text::decode(&bytes));
             let sql = sql.map_err(|error| {
+                let advice = error.advice().unwrap_or("the path is relative to the folder of this file");
                 let error = Error::invalid(format!("'{}' cannot be read: {}", path.display(), error.message()));
-                text.error_over(error.help("the path is relative to the folder of this file"), file.span)
+                text.error_over(error.help(advice), file.span)
             })?;
             let name = path.display().to_string();
             let own = insert(Text { name: &name, sql: &sql }, folder_of(&written), base, seen)?;

@@ -2,7 +2,7 @@
 
 use highwater_connector::passwords::{hide_free_form_in_line, hide_passwords};
 use highwater_core::access;
-use highwater_core::error::{Error, Excerpt};
+use highwater_core::error::{Cause, Error, Excerpt};
 use sqlparser::parser::ParserError;
 use sqlparser::tokenizer::{Location, Span, TokenizerError};
 
@@ -98,7 +98,7 @@ impl Text<'_> {
                 Some((expected, found)) => format!("expected {expected}, found {found}"),
                 None => lower_first(&text),
             };
-        self.error_at(Error::invalid(hide_passwords(&text)), at.unwrap_or(end))
+        self.error_at(Error::invalid(hide_passwords(&text)).with_cause(Cause::Syntax), at.unwrap_or(end))
     }
 
     /// As [`Text::parser_error`], for a piece of a statement that ends at `end`. The parser takes that for the end of a statement.

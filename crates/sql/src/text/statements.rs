@@ -27,7 +27,7 @@ use super::{
     CreateView, EmitClause, Insert, Kind, Statement, TrailingClauses, alter_table, bare_values, capitals,
     configuration, replace_view,
 };
-use highwater_core::error::{Error, Result, nearest};
+use highwater_core::error::{Cause, Error, Result, nearest};
 use highwater_plan::{Old, Rules};
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::keywords::Keyword;
@@ -57,6 +57,9 @@ fn parse_all(text: Text, dialect: &Highwater, rules: Rules, upstream: &mut Upstr
 fn tokenize_and_parse(text: Text, dialect: &Highwater, rules: Rules, upstream: &mut UpstreamNames) -> Vec<Statement> {
     let mut tokens = Vec::new();
     let unreadable = Tokenizer::new(dialect, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
+    if let Some((error, start)) = find_swallowed_line(&tokens) {
+        return vec![Statement { start, kind: Kind::Wrong(text.error_at(error, start), None) }];
+    }
     let of_flink = sets_flink_dialect(&tokens);
     if of_flink {
         unquote_backtick_names(&mut tokens);
@@ -69,6 +72,16 @@ fn tokenize_and_parse(text: Text, dialect: &Highwater, rules: Rules, upstream: &
         return parse_tokens(text, dialect, tokens, unreadable.as_ref(), of_flink, upstream);
     }
     statements
+}
+
+/// The error for the first comment that goes on in what an editor shows as the next line, and its place.
+pub(crate) fn find_swallowed_line(tokens: &[TokenWithSpan]) -> Option<(Error, Location)> {
+    let comment = tokens.iter().find(|token| match &token.token {
+        Token::Whitespace(Whitespace::SingleLineComment { comment, .. }) => comment.trim_end().contains('\r'),
+        _ => false,
+    })?;
+    let error = Error::invalid("a carriage return alone does not end a comment").help("end the lines with LF or CRLF");
+    Some((error, comment.span.start))
 }
 
 /// Parses the significant `tokens` of `text`. `unreadable` is the error that has ended them early.
@@ -352,10 +365,10 @@ fn read_statement(text: Text, dialect: &Highwater, mut tokens: Vec<TokenWithSpan
     let rest = parser.peek_token();
     match rest.token {
         Token::EOF => Ok(Statement { start, kind }),
-        other => {
-            Err(text
-                .error_at(Error::invalid(format!("expected the end of the statement, found {other}")), rest.span.start))
-        }
+        other => Err(text.error_at(
+            Error::invalid(format!("expected the end of the statement, found {other}")).with_cause(Cause::Syntax),
+            rest.span.start,
+        )),
     }
 }
 
@@ -398,7 +411,7 @@ fn parse_create(text: Text, parser: &mut Parser, mut ending: TrailingClauses) ->
     let replaceable = [Keyword::VIEW, Keyword::MATERIALIZED, Keyword::FUNCTION];
     if or_replace && !replaceable.into_iter().any(|kind| parser.peek_keyword(kind)) {
         let found = parser.peek_token();
-        let error = Error::invalid(format!("CREATE OR REPLACE {found} is not supported"));
+        let error = Error::unsupported(format!("CREATE OR REPLACE {found} is not supported"));
         return Err(Failure::Located(
             text.error_at(error.help("leave OR REPLACE out: only views can be replaced"), found.span.start),
         ));
@@ -421,7 +434,7 @@ fn parse_create(text: Text, parser: &mut Parser, mut ending: TrailingClauses) ->
         refuse_trailing_clauses(text, &ending, "CREATE MATERIALIZED VIEW")?;
         let found = parser.peek_token();
         if matches!(&found.token, Token::Word(word) if word.keyword == Keyword::TABLE) {
-            let error = Error::invalid("CREATE MATERIALIZED TABLE is not supported");
+            let error = Error::unsupported("CREATE MATERIALIZED TABLE is not supported");
             let help = "use CREATE MATERIALIZED VIEW: it is always up to date, so it has no FRESHNESS";
             return Err(Failure::Located(text.error_at(error.help(help), found.span.start)));
         }
@@ -452,7 +465,7 @@ fn parse_create(text: Text, parser: &mut Parser, mut ending: TrailingClauses) ->
         return Ok(Kind::CreateFunction(Box::new(parse_create_function(text, parser, aggregate)?)));
     }
     let found = parser.peek_token();
-    let error = Error::invalid(format!("CREATE {found} is not supported"))
+    let error = Error::unsupported(format!("CREATE {found} is not supported"))
         .help("the supported forms are CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW, CREATE FUNCTION, CREATE CATALOG and CREATE MIRROR");
     Err(Failure::Located(text.error_at(error, found.span.start)))
 }
@@ -472,7 +485,7 @@ fn parse_set(text: Text, parser: &mut Parser) -> Result<Kind, Failure> {
 /// Parses what follows INSERT, up to the name of the table.
 fn parse_target(text: Text, parser: &mut Parser) -> Result<Ident, Failure> {
     let unsupported = |parser: &Parser, what: &str, help: &str| {
-        let error = Error::invalid(format!("{what} is not supported")).help(help);
+        let error = Error::unsupported(format!("{what} is not supported")).help(help);
         Err(Failure::Located(text.error_at(error, parser.get_current_token().span.start)))
     };
     if parser.parse_keyword(Keyword::OVERWRITE) {

@@ -168,7 +168,7 @@ pub(super) fn is_type_name(word: &str) -> bool {
 
 fn unknown_type(sql: &SqlType) -> Error {
     let name = sql.to_string();
-    let error = Error::invalid(format!("type {name} is not supported"));
+    let error = Error::unsupported(format!("type {name} is not supported"));
     match nearest(&name, NAMES).filter(|near| *near != name) {
         Some(near) => error.help(format!("did you mean {near}?")),
         None => error.help(format!("the types are {}", NAMES.join(", "))),
@@ -182,10 +182,8 @@ pub(crate) fn is_ltz(name: &str) -> bool {
 /// Checks the precision of a time. Values have microseconds whatever it is; it sets the unit of numbers in records.
 fn micros(precision: &Option<u64>) -> Result<(), Error> {
     match precision {
-        Some(digits) if *digits > 9 => {
-            Err(Error::invalid(format!("a precision of {digits} is not supported"))
-                .help("the maximum is 9: nanoseconds"))
-        }
+        Some(digits) if *digits > 9 => Err(Error::unsupported(format!("a precision of {digits} is not supported"))
+            .help("the maximum is 9: nanoseconds")),
         _ => Ok(()),
     }
 }
@@ -198,7 +196,7 @@ fn decimal(number: &ExactNumberInfo) -> Result<DataType, Error> {
     };
     match (u8::try_from(precision), i8::try_from(scale)) {
         (Ok(p @ 1..=38), Ok(s)) if s >= 0 && s.unsigned_abs() <= p => Ok(DataType::Decimal128(p, s)),
-        _ => Err(Error::invalid(format!("DECIMAL({precision}, {scale}) is not supported"))
+        _ => Err(Error::unsupported(format!("DECIMAL({precision}, {scale}) is not supported"))
             .help("the precision is 1 to 38, the scale 0 to the precision")),
     }
 }

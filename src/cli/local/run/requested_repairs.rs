@@ -6,7 +6,7 @@ use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::unnamed::{DEFAULT_NAME, name_from_file};
 use highwater_connector::passwords::secret_part;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_plan::Plan;
 use highwater_runtime::StartOptions;
 use highwater_runtime::process::control::RunControl;
@@ -15,8 +15,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The reason with which a run ends, so that the next one makes a repair.
-pub(in crate::cli) const RESTART_REASON: &str = "a repair was requested";
+/// The error with which a run ends, so that the next one makes a repair.
+pub(in crate::cli) fn restart_for_repair() -> Error {
+    Error::replan("a repair was requested").with_cause(Cause::RepairRequested)
+}
 
 /// Interval at which a run with requests looks for its first checkpoint.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -82,7 +84,7 @@ impl TakenRequests {
                 && taken.delete().is_ok()
                 && RequestedRepairs::list(&taken.store).is_ok_and(|open| !open.is_empty())
             {
-                control.stop_to_replan(Error::replan(RESTART_REASON));
+                control.stop_to_replan(restart_for_repair());
             }
         };
         let thread = std::thread::Builder::new().name("repairs".into()).spawn(watch);

@@ -1,7 +1,7 @@
 //! The append-only views that a plan recomputes. Their readers cannot process retractions, so they need reprocessing (ADR 84).
 
 use super::model::PipelinePlan;
-use highwater_checkpoint::shared_views::CANNOT_RETRACT;
+use highwater_core::error::Cause;
 use highwater_server::model::footprint::{Dataset, Footprint};
 use highwater_server::model::outputs::{Effect, OutputKind};
 use highwater_server::model::view::{Status, Summary};
@@ -60,5 +60,5 @@ impl ReplacedViews {
 /// True if `pipeline` has failed because rows that it had read were replaced.
 pub(super) fn has_failed_on_replaced_rows(pipeline: &Summary) -> bool {
     pipeline.status == Status::Failed
-        && pipeline.error.as_ref().is_some_and(|error| error.detail.contains(CANNOT_RETRACT))
+        && pipeline.error.as_ref().is_some_and(|error| error.cause == Some(Cause::ReplacedRows))
 }

@@ -1,12 +1,16 @@
 //! Recognizes the files and folders that lie among those of a Python project, but are no part of it.
 
-use super::gitignore::WITHIN_NAMES;
-use glob::Pattern;
+use glob::{MatchOptions, Pattern};
 use highwater_core::access::{holds_credential, resolve};
+use highwater_core::text::decode_lossy;
 use highwater_sql::{Outline, Text, graph};
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
+
+/// With these options `*` stays within one name.
+pub const WITHIN_NAMES: MatchOptions =
+    MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: false };
 
 /// Larger files are not searched for keys or tables.
 const TEXT_BYTES_MAX: u64 = 256 << 10;
@@ -177,5 +181,5 @@ fn recognize_file(path: &Path, name: &str) -> Option<Reason> {
 
 fn read_small_text(path: &Path) -> Option<String> {
     path.metadata().ok().filter(|metadata| metadata.is_file() && metadata.len() <= TEXT_BYTES_MAX)?;
-    fs::read_to_string(path).ok()
+    Some(decode_lossy(&fs::read(path).ok()?).into_owned())
 }

@@ -1,14 +1,15 @@
 //! Chooses the files of a Python project: those that `python.files` lists, or else the folders of the definition and of its code.
 
 use super::exclusions::{
-    Reason, UsedPaths, is_code, join_pattern, outline_of_definition, recognize, split_at_wildcards,
+    Reason, UsedPaths, WITHIN_NAMES, is_code, join_pattern, outline_of_definition, recognize, split_at_wildcards,
 };
-use super::gitignore::{IgnoreRules, WITHIN_NAMES};
 use glob::Pattern;
 use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::decode_lossy;
 use highwater_server::definition::project::{PROJECT_BYTES_MAX, PROJECT_FILES_MAX};
 use highwater_sql::Outline;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -80,7 +81,7 @@ impl Selection {
                 used,
                 found: empty(),
             };
-            search.add_folder(&root, &IgnoreRules::above(&root)).map(|()| search.found)
+            search.add_folder(&root, &rules_above(&root)?).map(|()| search.found)
         };
         let mut selection = if listed.is_empty() {
             search(true, UNLISTED_BYTES_MAX, UNLISTED_FILES_MAX).unwrap_or_else(|| Selection {
@@ -147,9 +148,9 @@ impl Entry {
 
 impl Search<'_> {
     /// Adds the files below `folder`. None if that exceeds a limit.
-    fn add_folder(&mut self, folder: &Path, inherited: &IgnoreRules) -> Option<()> {
+    fn add_folder(&mut self, folder: &Path, inherited: &[Gitignore]) -> Option<()> {
         self.folders_left = self.folders_left.checked_sub(1)?;
-        let rules = inherited.within(folder);
+        let rules = [inherited, &[read_rules(folder, ".gitignore")?]].concat();
         let mut paths: Vec<PathBuf> =
             fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
         paths.sort_unstable();
@@ -186,9 +187,9 @@ impl Search<'_> {
     }
 
     /// The weightiest reason not to send `path`.
-    fn reason_against(&self, path: &Path, rules: &IgnoreRules) -> Option<Reason> {
+    fn reason_against(&self, path: &Path, rules: &[Gitignore]) -> Option<Reason> {
         let Ok(target) = path.canonicalize() else { return Some(Reason::Unreadable) };
-        let mut reasons = vec![recognize(path), rules.ignores(path, path.is_dir()).then_some(Reason::Ignored)];
+        let mut reasons = vec![recognize(path), is_ignored(path, rules).then_some(Reason::Ignored)];
         if !is_code(path) && !path.join("__init__.py").exists() {
             reasons.push(self.used.find(&target));
             // a table may read the very folder that has the code
@@ -204,6 +205,38 @@ impl Search<'_> {
         }
         reasons.into_iter().flatten().min()
     }
+}
+
+/// The rules that `folder` inherits from the repository around it, from the outermost to the innermost.
+fn rules_above(folder: &Path) -> Option<Vec<Gitignore>> {
+    let Some(repository) = folder.ancestors().find(|above| above.join(".git").exists()) else {
+        return Some(Vec::new());
+    };
+    let between = folder.ancestors().skip(1).take_while(|above| above.starts_with(repository));
+    let files: Vec<_> = between.map(|above| (above, ".gitignore")).chain([(repository, ".git/info/exclude")]).collect();
+    files.into_iter().rev().map(|(base, file)| read_rules(base, file)).collect()
+}
+
+/// The rules in `file`, which is in `base`. They apply without Git, too, since a build often has only an export of its repository.
+/// None if they exceed the library's limits.
+fn read_rules(base: &Path, file: &str) -> Option<Gitignore> {
+    let mut rules = GitignoreBuilder::new(base);
+    for line in decode_lossy(&fs::read(base.join(file)).unwrap_or_default()).lines() {
+        // The library reads braces as alternatives, but for Git they are part of the name.
+        let line = ["{", "}"].into_iter().fold(line.to_owned(), |line, brace| {
+            let escaped = format!("\\{brace}");
+            line.replace(&escaped, brace).replace(brace, &escaped)
+        });
+        // Git passes over a malformed pattern, too.
+        let _ = rules.add_line(None, line.trim_end_matches(['\t', '\r']));
+    }
+    rules.build().ok()
+}
+
+/// The innermost of the `rules` that say anything about `path` decide.
+fn is_ignored(path: &Path, rules: &[Gitignore]) -> bool {
+    let mut verdicts = rules.iter().rev().map(|rules| rules.matched(path, path.is_dir()));
+    verdicts.find(|verdict| !verdict.is_none()).is_some_and(|verdict| verdict.is_ignore())
 }
 
 fn too_large() -> Error {

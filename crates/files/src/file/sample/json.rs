@@ -8,9 +8,10 @@ use crate::storage::download::Download;
 use crate::storage::{Location, is_url};
 use highwater_connector::Options;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::mark_length;
 use highwater_format::inference::{SAMPLE_BYTES_MAX, SampledFile};
 use highwater_format::json::framing;
-use highwater_format::{BYTE_ORDER_MARK, FileCompression, FileStream, RECORD_BYTES_MAX};
+use highwater_format::{FileCompression, FileStream, RECORD_BYTES_MAX};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::sync::Arc;
@@ -97,7 +98,7 @@ impl Sampler {
             at_end = read.as_ref().is_ok_and(|length| *length < wanted);
             if end == 0 {
                 encoding_error(&text).map_or(Ok(()), Err)?;
-                end = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+                end = mark_length(&text);
             }
             while self.has_room()
                 && let Some(frame) = framing::first(&text[end..], at_end)

@@ -5,7 +5,7 @@
 
 use super::{is_string, scalar};
 use crate::json::by_name::ValuesByName;
-use crate::json::scan::{Scanner, unquoted};
+use crate::json_scan::{Scanner, unquoted};
 use arrow::datatypes::{Decimal256Type, DecimalType, i256};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -1,10 +1,10 @@
 //! The types that a JSON Schema describes, as far as columns can have them. Constraints on values, such as patterns, are not read.
 
-use crate::avro::inference::changed_rows;
+use crate::change::changed_rows;
 use crate::conversion::path_of;
 use crate::declared::{find_name, parts, with_parts};
 use crate::json::fields_of;
-use crate::json::scan::Scanner;
+use crate::json_scan::Scanner;
 use crate::schemas::RegisteredSchema;
 use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use highwater_core::batch::type_name;

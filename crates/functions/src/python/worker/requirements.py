@@ -1,17 +1,18 @@
-"""Compares this interpreter's packages with a requirements file or a pyproject.toml. The last line on standard error is the verdict."""
+"""Compares this interpreter's packages with a requirements file or a pyproject.toml.
+
+The argument is the file's name, and standard input has its text in UTF-8. The last line on standard error is the verdict.
+"""
 
 import sys
 
 # The files in the current directory are no installed packages.
 sys.path[:] = [folder for folder in sys.path if folder]
 
-import codecs
 import importlib
 import platform
 import re
 from collections.abc import Iterator
 from importlib import metadata
-from pathlib import Path
 from typing import Any
 
 UNMET = 3
@@ -27,15 +28,11 @@ def library(*names: str) -> Any:
     sys.exit(f"install the package '{names[-1].partition('.')[0]}' for {sys.executable}")
 
 
-def listed_in(file: Path) -> Iterator[str]:
+def listed_in(text: str) -> Iterator[str]:
     """The requirements of a file for `pip install -r`. Options, paths and URLs without a name say nothing about installed packages."""
-    content = file.read_bytes()
-    text = content.decode("utf-16" if content.startswith(codecs.BOM_UTF16_LE) else "utf-8-sig")
     for line in re.sub(r"\\\r?\n", " ", text).splitlines():
         line = re.sub(r"(^|\s)#.*", "", line).strip()
-        if included := re.fullmatch(r"(?:-r|--requirement)[\s=]*(.+)", line):
-            yield from listed_in(file.parent / included[1])
-        elif line and not re.match(r"[-.]|[\w+.:-]*/|\S+\.(whl|zip|tar\.gz)$", line):
+        if line and not re.match(r"[-.]|[\w+.:-]*/|\S+\.(whl|zip|tar\.gz)$", line):
             yield re.split(r"\s--", line)[0].strip()
 
 
@@ -60,9 +57,9 @@ def unmet(text: str, extra: str, seen: set[tuple[str, str]]) -> Iterator[str]:
             yield from unmet(dependency, name, seen)
 
 
-def problems_of(file: Path) -> Iterator[str]:
-    if file.suffix == ".toml":
-        project = library("tomllib", "tomli").loads(file.read_text("utf-8")).get("project")
+def problems_of(name: str, content: str) -> Iterator[str]:
+    if name.endswith(".toml"):
+        project = library("tomllib", "tomli").loads(content).get("project")
         if project is None or "dependencies" in project.get("dynamic", []):
             sys.exit("it does not list its dependencies under [project]")
         requirements = project.get("dependencies", [])
@@ -70,11 +67,11 @@ def problems_of(file: Path) -> Iterator[str]:
         if not versions.contains(platform.python_version().rstrip("+"), prereleases=True):
             yield f"Python {versions} is required, but this is {platform.python_version()}"
     else:
-        requirements = listed_in(file)
+        requirements = listed_in(content)
     for text in requirements:
         yield from unmet(text, "", set())
 
 
-if problems := dict.fromkeys(problems_of(Path(sys.argv[1]))):
+if problems := dict.fromkeys(problems_of(sys.argv[1], sys.stdin.buffer.read().decode())):
     print("; ".join(problems), file=sys.stderr)
     sys.exit(UNMET)

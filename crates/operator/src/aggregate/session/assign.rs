@@ -6,8 +6,10 @@
 
 use super::open::{Item, OpenSessions};
 use super::span_of;
-use crate::aggregate::panes::{Span, event_times};
-use crate::aggregate::windowed::{Bounds, RESULT_ROWS};
+use crate::aggregate::panes::Span;
+use crate::aggregate::windowed::Bounds;
+use crate::event_time::event_times;
+use crate::results::RESULT_ROWS;
 use crate::rows::segments::Segments;
 use arrow::array::TimestampMicrosecondArray;
 use arrow::compute::concat_batches;

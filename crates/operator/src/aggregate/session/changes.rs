@@ -5,7 +5,8 @@
 use super::open::OpenSessions;
 use crate::aggregate::grouped_accumulators::Drained;
 use crate::aggregate::panes::Span;
-use crate::aggregate::windowed::{Bounds, RESULT_ROWS, output_columns, push_sliced};
+use crate::aggregate::windowed::{Bounds, output_columns};
+use crate::results::{RESULT_ROWS, push_sliced};
 use arrow::array::{Int64Array, make_comparator};
 use arrow::compute::{SortOptions, concat_batches, interleave_record_batch};
 use arrow::datatypes::SchemaRef;

@@ -5,7 +5,7 @@
 //! retraction is due with the new row. If that is *withdrawn*, by a delete or an update to an earlier time, the retraction is brought
 //! forward: a key never has two results.
 
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::rows::partitions::Partitions;
 use crate::rows::waiting::Waiting;
 use crate::rows::{Bytes, FastMap, FastSet};

@@ -5,7 +5,7 @@
 
 use super::versions::{Key, Version};
 use super::{Keys, TemporalJoin};
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::rows::waiting::pending_rows;
 use arrow::array::TimestampMicrosecondArray;
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};

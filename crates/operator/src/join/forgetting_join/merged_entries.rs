@@ -2,7 +2,7 @@
 //!
 //! An entry replaces the earlier ones of its row. So the newest entries have to be chosen while the rows can still be told apart.
 
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::join::window_join::TABLES;
 use crate::rows::FastMap;
 use arrow::array::{ArrayRef, AsArray, Int64Array, TimestampMicrosecondArray};

@@ -1,7 +1,7 @@
 //! Computes the results of each pane over a partition of its own: the rows that it sees, as far as the functions read them.
 
 use super::pane::{Pane, Row};
-use crate::aggregate::panes::event_times;
+use crate::event_time::event_times;
 use crate::ordered::frames::{Frames, Run};
 use crate::ordered::group::GroupFunction;
 use arrow::array::UInt32Array;

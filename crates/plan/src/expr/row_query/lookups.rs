@@ -15,7 +15,7 @@ use datafusion_physical_expr::expressions::{Column, Literal};
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use highwater_core::batch::opaque::Opaque;
 use highwater_core::batch::variant::{is_variant, json_texts};
-use highwater_format::json::scan::{Scanner, unquoted};
+use highwater_format::json_scan::{Scanner, unquoted};
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};

@@ -16,7 +16,7 @@
 use highwater_connector::RefusedRecords;
 use highwater_connector::groups::REPUBLISH_PAUSE;
 use highwater_connector::schema_change::NarrowColumn;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::time::{Backoff, Epoch};
 use std::time::Duration;
 
@@ -157,7 +157,11 @@ impl Refusal {
         let remedies = [self.error.advice().map(str::to_owned), undo, skip];
         let help = Vec::from_iter(remedies.into_iter().flatten()).join("; or ");
         let (_, first) = &self.records[0];
-        let error = self.error.help(help).within(format!("checkpoint {}, {}", first.epoch, count_records(first)));
+        let error = self
+            .error
+            .help(help)
+            .with_cause(Cause::RefusedRecords { checkpoint: first.epoch })
+            .within(format!("checkpoint {}, {}", first.epoch, count_records(first)));
         within_table(error, self.table.as_deref())
     }
 }
@@ -392,7 +396,7 @@ pub fn count_records(refused: &RefusedRecords) -> String {
 /// Adds `table` to the places of `error`, if there is one.
 pub fn within_table(error: Error, table: Option<&str>) -> Error {
     let Some(table) = table else { return error };
-    error.within(format!("table \"{table}\""))
+    error.within_sink(table)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::cluster::record::Name;
 use crate::cluster::state::Pipeline;
 use crate::problem::Problem;
 use crate::restarts::End;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
@@ -81,9 +81,7 @@ fn classify(end: End, report: ExitReport) -> FollowerEnd {
             FollowerEnd::Obstacle(error.detail)
         }
         // The version may fit once it has the node to itself.
-        (_, Some(error)) if error.detail.contains("the container is full") => {
-            FollowerEnd::Obstacle(NO_MEMORY.to_owned())
-        }
+        (_, Some(error)) if error.cause == Some(Cause::ContainerFull) => FollowerEnd::Obstacle(NO_MEMORY.to_owned()),
         (End::Success | End::SignalledEarly { .. }, _) => FollowerEnd::Interrupted("it was stopped".to_owned()),
         (End::Fatal(code), error) => FollowerEnd::Fatal(or_exit(error, format!("it ended with code {code}"))),
         (End::Restartable { how, .. }, error) => FollowerEnd::Failed(or_exit(error, how)),

@@ -126,7 +126,7 @@ impl RelationPlanner for ChangelogFunctions {
                 match call.args {
                     FunctionArguments::List(list) if list.clauses.is_empty() => (call.name, list.args, alias),
                     _ => {
-                        let error = Error::invalid(format!("{} with ORDER BY is not supported", call.name));
+                        let error = Error::unsupported(format!("{} with ORDER BY is not supported", call.name));
                         return Err(at(&call.name, error.help("leave it out: changes apply in the order of arrival")));
                     }
                 }

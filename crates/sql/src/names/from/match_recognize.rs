@@ -53,7 +53,7 @@ impl RelationPlanner for MatchRecognize {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
         if let Some(RowsPerMatch::AllRows(_)) = rows_per_match {
-            let error = Error::invalid("ALL ROWS PER MATCH is not supported");
+            let error = Error::unsupported("ALL ROWS PER MATCH is not supported");
             return Err(at(
                 &*table,
                 error.help("write ONE ROW PER MATCH, and aggregates such as COUNT(A.id) in MEASURES"),
@@ -191,7 +191,7 @@ fn add_variables(
 ) -> Result<()> {
     use MatchRecognizePattern as P;
     let no = |what: &str, help: &str| {
-        Err(at(&Place::of(pattern), Error::invalid(format!("{what} in a PATTERN is not supported")).help(help)))
+        Err(at(&Place::of(pattern), Error::unsupported(format!("{what} in a PATTERN is not supported")).help(help)))
     };
     match pattern {
         P::Symbol(MatchRecognizeSymbol::Named(name)) => {

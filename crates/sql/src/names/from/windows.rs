@@ -14,7 +14,7 @@ use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{Extension, LogicalPlan, UserDefinedLogicalNodeCore};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use highwater_core::batch::event_time_type;
-use highwater_core::error::{Error, nearest};
+use highwater_core::error::{Cause, Error, nearest};
 use highwater_core::time::Micros;
 use highwater_plan::Windows;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
@@ -563,7 +563,7 @@ pub(crate) fn interval_micros(value: &Expr) -> std::result::Result<i64, &'static
 }
 
 fn unknown(name: &ObjectName) -> datafusion_common::DataFusionError {
-    let error = Error::invalid(format!("unknown table function '{name}'"));
+    let error = Error::invalid(format!("unknown table function '{name}'")).with_cause(Cause::UnknownFunction);
     at(
         name,
         match nearest(&name.to_string().to_lowercase(), ["tumble", "hop", "cumulate", "session"]) {

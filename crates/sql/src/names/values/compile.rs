@@ -27,9 +27,10 @@ pub(crate) fn compile(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Resul
 /// As [`compile`], for an expression that is evaluated only once for each row, and so may call random functions.
 pub(crate) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
     if has_part(expr, |part| matches!(part, Logical::ScalarFunction(call) if call.func.name() == TIME_BOUND)) {
-        return Err(Error::invalid("a temporal filter is not supported on this input of a join or a subquery").help(
-            "move the comparison with now() to the outermost WHERE, or write PROCTIME() to compare only on arrival",
-        ));
+        return Err(Error::unsupported("a temporal filter is not supported on this input of a join or a subquery")
+            .help(
+                "move the comparison with now() to the outermost WHERE, or write PROCTIME() to compare only on arrival",
+            ));
     }
     if reads_watermark(expr) {
         return Err(unsupported_context("current_watermark"));
@@ -42,7 +43,7 @@ pub(crate) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Sche
             .help("call it in a subquery in FROM or in a view, and use that column here"));
     }
     if expr.exists(|part| Ok(subquery_of(part).is_some())).map_err(from_datafusion)? {
-        return Err(Error::invalid("this correlated subquery is not supported")
+        return Err(Error::unsupported("this correlated subquery is not supported")
             .help("use the outer query's columns only in equalities in the subquery's WHERE, or write it as a JOIN"));
     }
     let compiled = create_physical_expr(expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default());

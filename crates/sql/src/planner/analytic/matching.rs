@@ -19,7 +19,7 @@ impl Planner<'_> {
     pub(in crate::planner) fn matches(&mut self, plan: &LogicalPlan, node: &MatchRows, last: bool) -> Result<Stream> {
         let mut stream = self.lower_input(plan, &node.input, last)?;
         if stream.emit == Emit::Updating {
-            return Err(Error::invalid(format!(
+            return Err(Error::unsupported(format!(
                 "MATCH_RECOGNIZE over {} is not supported: it takes append-only rows",
                 self.changing(stream.base)
             ))

@@ -26,7 +26,7 @@ impl Planner<'_> {
             return Err(Error::invalid(format!("the {what} of {name} must be a constant integer")));
         }
         if call.params.args.get(2).is_some_and(|default| default.as_literal().is_none()) {
-            return Err(Error::invalid(format!("this default of {name} is not supported"))
+            return Err(Error::unsupported(format!("this default of {name} is not supported"))
                 .help("compute it in a subquery in FROM, and name its column here"));
         }
         let is_null = count.and_then(Logical::as_literal).is_some_and(ScalarValue::is_null);

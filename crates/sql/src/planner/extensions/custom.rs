@@ -14,7 +14,7 @@ impl Planner<'_> {
         let mut stream = self.lower(&call.input, emit_final)?;
         let name = call.operator.name().to_owned();
         if stream.emit == Emit::Updating {
-            return Err(Error::invalid(format!(
+            return Err(Error::unsupported(format!(
                 "{name} over {} is not supported: an operator takes append-only rows",
                 self.changing(stream.base)
             ))

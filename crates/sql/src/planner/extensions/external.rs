@@ -115,7 +115,7 @@ impl Planner<'_> {
         let (name, keys, columns) = (&call.function.name, call.keys, call.input.schema().fields());
         if stream.emit == Emit::Updating {
             let changing = self.changing(stream.base);
-            return Err(Error::invalid(format!(
+            return Err(Error::unsupported(format!(
                 "{name}() over {changing} is not supported: it takes append-only rows"
             ))
             .help("give the GROUP BY before it a window, or read the changes as rows"));

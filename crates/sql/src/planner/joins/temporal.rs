@@ -250,7 +250,7 @@ impl Planner<'_> {
                     Some(Operator::GtEq) => false,
                     Some(Operator::Gt) => true,
                     Some(Operator::LtEq | Operator::Lt) if is_left(later) => {
-                        return Err(Error::invalid(
+                        return Err(Error::unsupported(
                             "ASOF JOIN with the next row of the other table is not yet supported",
                         )
                         .help("write MATCH_CONDITION (a.ts >= b.ts): the newest row of b at or before that of a"));

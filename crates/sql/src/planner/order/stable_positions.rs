@@ -72,7 +72,7 @@ impl Planner<'_> {
             }
         }
         let Some(id) = lost_at.or_else(|| origin_of_ties(&self.steps, stream.base)) else { return Ok(()) };
-        Err(Error::invalid(format!(
+        Err(Error::unsupported(format!(
             "ON CONFLICT DO NOTHING is not supported here: after step \"{}\" an updated row looks like a new one, and could lose its key. \
              Updating input must be a changelog with a PRIMARY KEY that is read once through filters and equi-joins, or a GROUP BY over one append-only table",
             self.steps[id].name

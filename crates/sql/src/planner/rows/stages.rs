@@ -147,15 +147,15 @@ impl Planner<'_> {
         let [(column, list)] = unnest.list_type_columns.as_slice() else {
             return Err(match unnest.struct_type_columns.is_empty() {
                 false => {
-                    Error::invalid("unnest of a ROW is not yet supported").help("select its fields: value['name']")
+                    Error::unsupported("unnest of a ROW is not yet supported").help("select its fields: value['name']")
                 }
-                true => Error::invalid("two unnests in one SELECT are not yet supported")
+                true => Error::unsupported("two unnests in one SELECT are not yet supported")
                     .help("put one of them into a subquery in FROM"),
             });
         };
         if !unnest.struct_type_columns.is_empty() || unnest.options.preserve_nulls() {
             return Err(
-                Error::invalid("this form of unnest is not yet supported").help("unnest one list in each SELECT")
+                Error::unsupported("this form of unnest is not yet supported").help("unnest one list in each SELECT")
             );
         }
         if stream.has_partitioned_sessions() {

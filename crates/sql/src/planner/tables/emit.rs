@@ -2,16 +2,9 @@
 
 use crate::planner::stream::Stream;
 use crate::planner::{Planner, Query};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_plan::{Action, Emit, Input, Route, StepId};
 use std::sync::Arc;
-
-const WAITS_FOR_END: &str = "EMIT FINAL waits for the end of the input";
-
-/// True if `error` refuses a final result because the input is unbounded.
-pub(crate) fn is_unbounded_input(error: &Error) -> bool {
-    error.to_string().contains(WAITS_FOR_END)
-}
 
 impl Planner<'_> {
     /// Refuses a query whose EMIT clause does not fit its plan.
@@ -85,8 +78,8 @@ impl Planner<'_> {
         match self.unbounded_table(stream) {
             None => Ok(()),
             Some(table) => {
-                let error = format!("{WAITS_FOR_END}, but table '{table}' is unbounded");
-                Err(Error::invalid(error).help(
+                let error = format!("EMIT FINAL waits for the end of the input, but table '{table}' is unbounded");
+                Err(Error::invalid(error).with_cause(Cause::UnboundedInput).help(
                     "give the table a bounded end, count in windows, or leave EMIT FINAL out and write to a table with a PRIMARY KEY",
                 ))
             }

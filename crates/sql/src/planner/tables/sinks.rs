@@ -9,7 +9,7 @@ use crate::text::settings::Dialect;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use highwater_connector::column_lists::column_list_field;
 use highwater_connector::{self as connector, BACKFILL, Changes, DELIVERY, Delivery, Options, SHARED, Sink, SinkInput};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Cause, Error, Result};
 use highwater_plan::{Action, Emit, Input, Old, Route, SinkStep, StepId, may_move_keys, stateless_inputs, upstream};
 use std::sync::Arc;
 
@@ -228,7 +228,7 @@ impl Planner<'_> {
             Some("exactly-once") if !stored => {
                 let wrong =
                     options.wrong(&DELIVERY, "exactly-once delivery needs checkpoints, and the pipeline has none");
-                Err(wrong.help(
+                Err(wrong.with_cause(Cause::NoCheckpointStore).help(
                     "SET 'checkpoint_store' to a directory; a server has its own, so check a definition for it with \
                      `highwater submit --dry-run`, or add --set checkpoint_store=checkpoints",
                 ))

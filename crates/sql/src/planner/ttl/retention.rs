@@ -124,7 +124,7 @@ impl Planner<'_> {
         if self.forgets_after(stream).is_none() || !exprs.iter().any(|expr| has_part(expr, is_row_key)) {
             return Ok(());
         }
-        Err(Error::invalid("this correlated subquery is not supported with 'table.exec.state.ttl', as Flink's time to live would expire state that new outer rows still need")
+        Err(Error::unsupported("this correlated subquery is not supported with 'table.exec.state.ttl', as Flink's time to live would expire state that new outer rows still need")
             .help("use the outer query's columns only in equalities in the subquery's WHERE, or SET 'state_ttl' instead"))
     }
 

@@ -3,7 +3,8 @@
 use super::dependencies::{CorrectDependencies, ReplaceDistinct};
 use super::guards::{GuardedPushDown, GuardedSharing};
 use super::join_keys::{ExtractEqualities, ReorderJoins};
-use crate::legacy::optimizer::with_old_rules;
+use super::opaque_calls::ReduceJoins;
+use crate::queries::legacy::optimizer::with_old_rules;
 use chrono::{DateTime, Utc};
 use datafusion_common::alias::AliasGenerator;
 use datafusion_common::config::ConfigOptions;
@@ -116,7 +117,7 @@ fn rules() -> RuleList {
         Arc::new(o::simplify_expressions::SimplifyExpressions::new()),
         Arc::new(ReplaceDistinct),
         Arc::new(CorrectDependencies),
-        Arc::new(o::eliminate_join::EliminateJoin::new()),
+        Arc::new(ReduceJoins),
         Arc::new(o::decorrelate_predicate_subquery::DecorrelatePredicateSubquery::new()),
         Arc::new(o::scalar_subquery_to_join::ScalarSubqueryToJoin::new()),
         Arc::new(o::decorrelate_lateral_join::DecorrelateLateralJoin::new()),

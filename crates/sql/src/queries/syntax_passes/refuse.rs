@@ -8,7 +8,7 @@ use crate::names::from::temporal;
 use crate::text::calls;
 use crate::text::place::Text;
 use crate::text::walk::walk;
-use highwater_core::error::Error;
+use highwater_core::error::{Cause, Error};
 use highwater_plan::Old;
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Join,
@@ -42,7 +42,7 @@ fn unsupported(syntax: &impl Spanned, what: &str, help: &str) -> Found {
 }
 
 fn unsupported_at(span: Span, what: &str, help: &str) -> Found {
-    let error = Error::invalid(format!("{what} not yet supported"));
+    let error = Error::unsupported(format!("{what} not yet supported"));
     ControlFlow::Break((if help.is_empty() { error } else { error.help(help) }, span))
 }
 
@@ -385,7 +385,7 @@ impl SupportCheck<'_> {
             }
             name if self.catalog.has_function(name) => return ControlFlow::Continue(()),
             name => {
-                let error = Error::invalid(format!("unknown function '{name}'"));
+                let error = Error::invalid(format!("unknown function '{name}'")).with_cause(Cause::UnknownFunction);
                 let replaced = OF_OTHER_SYSTEMS.iter().find(|(other, _)| *other == name);
                 let error = match self.catalog.nearest_function(name) {
                     _ if let Some((_, replacement)) = replaced => error.help(*replacement),

@@ -87,8 +87,10 @@ impl<'a> RowTest<'a> {
         // the values are copied into subqueries, where these would be computed anew
         let cannot_move = |name: &str| catalog.has_window_function(name) || catalog.is_random_function(name);
         self.values.iter().any(|value| has_call(value, &cannot_move)).then(|| {
-            Error::invalid("an aggregate, a window function or a random value in a row before IN is not yet supported")
-                .help("compute that value in a subquery in FROM, and use its column before IN")
+            Error::unsupported(
+                "an aggregate, a window function or a random value in a row before IN is not yet supported",
+            )
+            .help("compute that value in a subquery in FROM, and use its column before IN")
         })
     }
 

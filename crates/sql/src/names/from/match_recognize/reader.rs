@@ -263,8 +263,9 @@ impl NavigationRewriter<'_, '_> {
                     return Err(at(call, error.help(usage)));
                 };
                 if physical && offset != 0 {
-                    let error =
-                        Error::invalid(format!("{upper_name} is not supported: only rows of the match can be read"));
+                    let error = Error::unsupported(format!(
+                        "{upper_name} is not supported: only rows of the match can be read"
+                    ));
                     return Err(at(
                         call,
                         error.help("LAST(price, 1) is the price of the row before, if that is in the match"),
@@ -289,7 +290,7 @@ impl NavigationRewriter<'_, '_> {
             }
             "match_proctime" => Err(at(
                 call,
-                Error::invalid("MATCH_PROCTIME is not supported: rows are matched in the order of event time")
+                Error::unsupported("MATCH_PROCTIME is not supported: rows are matched in the order of event time")
                     .help("MATCH_ROWTIME() is the event time of a match"),
             )),
             _ if self.reader.context.context_provider().get_aggregate_meta(&name).is_some() => {

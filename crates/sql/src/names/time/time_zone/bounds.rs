@@ -5,13 +5,13 @@
 //! expression reads it or the query ends. The start and the end of [local](WindowAssign::local) windows need no conversion.
 
 use super::is_instant;
-use crate::legacy::windows::align_to_zone;
 use crate::names::errors::to_datafusion;
 use crate::names::from::changelog::ChangelogCall;
 use crate::names::from::custom::CustomCall;
 use crate::names::from::keyed::KeyedCall;
 use crate::names::from::match_rows::MatchRows;
 use crate::names::from::windows::{WindowAssign, WindowKind};
+use crate::names::legacy::align_to_zone;
 use crate::names::tables::ViewRead;
 use crate::names::values::by_type::map_columns;
 use arrow::array::timezone::Tz;

@@ -120,5 +120,5 @@ pub(super) fn volatile_rows() -> DataFusionError {
 }
 
 fn refusal(message: impl Into<String>, help: &str) -> DataFusionError {
-    to_datafusion(Error::invalid(message.into()).help(help))
+    to_datafusion(Error::unsupported(message.into()).help(help))
 }

@@ -18,7 +18,7 @@ pub struct FieldOrder<T> {
 
 /// The field of an object that was read last.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct LastField(usize);
+pub(crate) struct LastField(usize);
 
 impl LastField {
     /// Nothing of the object has been read.
@@ -42,7 +42,7 @@ impl<T> Field<T> {
 
 /// The first 16 bytes of a label, which one instruction compares.
 #[derive(Clone, Copy)]
-pub(super) struct Head {
+pub(crate) struct Head {
     bytes: u8x16,
     /// A bit for each byte that is not padding.
     mask: u32,
@@ -80,7 +80,7 @@ impl<T: Copy> FieldOrder<T> {
     /// The fast path: if `rest` begins with the label that is predicted after `last`, advances `last` and returns what the field resolves
     /// to and the length of its label.
     #[inline(always)]
-    pub(super) fn confirm(&self, last: &mut LastField, rest: &[u8]) -> Option<(T, usize)> {
+    pub(crate) fn confirm(&self, last: &mut LastField, rest: &[u8]) -> Option<(T, usize)> {
         let next = self.fields[last.0].successor;
         let field = &self.fields[next];
         field.head.matches(&field.label, rest, 0).then(|| {
@@ -91,7 +91,7 @@ impl<T: Copy> FieldOrder<T> {
 
     /// The slow path: records that `label` follows `last`. Returns its field and what that resolves to.
     #[inline(never)]
-    pub(super) fn learn(&mut self, last: LastField, label: &[u8], resolve: impl FnOnce() -> T) -> (LastField, T) {
+    pub(crate) fn learn(&mut self, last: LastField, label: &[u8], resolve: impl FnOnce() -> T) -> (LastField, T) {
         let next = match self.places.get(label) {
             Some(place) => *place,
             None if self.places.len() == NAMES_MAX => return (LastField::UNKNOWN, resolve()),
@@ -109,7 +109,7 @@ impl<T: Copy> FieldOrder<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::scan::Scanner;
+    use crate::json_scan::Scanner;
     use rand::prelude::*;
 
     #[test]

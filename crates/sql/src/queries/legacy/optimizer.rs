@@ -1,5 +1,6 @@
 //! The rules of DataFusion's optimiser that earlier releases used in place of ours.
 
+use crate::queries::plan_passes::opaque_calls::Sharing;
 use datafusion_optimizer::{self as o, OptimizerRule};
 use highwater_plan::{Old, Rules};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ pub(crate) fn with_old_rules(mut list: Vec<Rule>, rules: Rules) -> Vec<Rule> {
         (Old::DataFusionKeys, Arc::new(o::extract_equijoin_predicate::ExtractEquijoinPredicate::new())),
         (Old::DataFusionKeys, Arc::new(o::eliminate_cross_join::EliminateCrossJoin::new())),
         (Old::UnguardedExpressions, Arc::new(o::push_down_filter::PushDownFilter::new())),
-        (Old::UnguardedExpressions, Arc::new(o::common_subexpr_eliminate::CommonSubexprEliminate::new())),
+        (Old::UnguardedExpressions, Arc::new(Sharing)),
     ];
     for (_, original) in originals.into_iter().filter(|(old, _)| rules.has(*old)) {
         let place = list.iter().position(|rule| rule.name() == original.name());

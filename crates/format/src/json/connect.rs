@@ -4,12 +4,11 @@
 
 use crate::declared::find_name;
 use crate::json::columns::{ColumnReader, Encoding, QuotedJson};
-use crate::time_types::{Meaning, connect_time_name};
+use crate::time_types::{DECIMAL, Meaning, connect_time_name};
 use arrow::datatypes::{DataType, Field};
 use serde_json::Value;
 use std::sync::Arc;
 
-pub(crate) const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
 const JSON: &str = "io.debezium.data.Json";
 const VARIABLE_SCALE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
 

@@ -21,7 +21,7 @@ pub(crate) fn with_aliases(mut field: Field, aliases: &[String]) -> Field {
 }
 
 /// The field of `version` that is `field` of another version.
-pub(super) fn counterpart<'a>(field: &Field, version: &'a Fields) -> Option<&'a Field> {
+pub(crate) fn counterpart<'a>(field: &Field, version: &'a Fields) -> Option<&'a Field> {
     let mut fields = version.iter().map(AsRef::as_ref);
     if let Some(number) = field.metadata().get(NUMBER_KEY) {
         return fields.find(|other: &&Field| other.metadata().get(NUMBER_KEY) == Some(number));
@@ -34,7 +34,7 @@ pub(super) fn counterpart<'a>(field: &Field, version: &'a Fields) -> Option<&'a 
 }
 
 /// The `written` fields under the names that they have in the `reader` schema, at all depths.
-pub(super) fn as_read(written: &Fields, reader: &Fields) -> Fields {
+pub(crate) fn as_read(written: &Fields, reader: &Fields) -> Fields {
     let rename = |field: &Field| match counterpart(field, reader) {
         Some(own) => Some(Field::new(own.name(), type_as_read(field.data_type(), own.data_type()), true)),
         // The reader has given its name to another field.

@@ -1,16 +1,19 @@
 //! JSON texts: scalars decoded, values written in one form.
 
-use highwater_format::json::DEPTH_MAX;
+pub(crate) mod path;
+pub(crate) mod variants;
+
+use highwater_format::json_scan::DEPTH_MAX;
 use memchr::memchr2;
 use serde::de::IgnoredAny;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-pub(super) use highwater_format::variant::text::quote as quoted;
+pub(crate) use highwater_format::variant::text::quote as quoted;
 
 /// True if `text` is one JSON value.
-pub(super) fn is_valid(text: &str) -> bool {
+pub(crate) fn is_valid(text: &str) -> bool {
     let is_plain = match text.as_bytes() {
         [b'"', content @ .., b'"'] => content.iter().all(|byte| !matches!(byte, 0..b' ' | b'"' | b'\\')),
         [b'1'..=b'9', digits @ ..] => digits.iter().all(u8::is_ascii_digit),
@@ -20,7 +23,7 @@ pub(super) fn is_valid(text: &str) -> bool {
 }
 
 /// The text of a string, number or boolean; None for other values, and for a string with half a surrogate pair.
-pub(super) fn scalar(value: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn scalar(value: &str) -> Option<Cow<'_, str>> {
     match value.as_bytes().first()? {
         b'{' | b'[' | b'n' => None,
         b'"' if value.contains('\\') => serde_json::from_str(value).ok().map(Cow::Owned),
@@ -31,7 +34,7 @@ pub(super) fn scalar(value: &str) -> Option<Cow<'_, str>> {
 
 /// Writes `value`, which must be valid, without white space and with the members of objects in the order of their names. Of members with
 /// the same name, the last one is kept. None if it is nested more than [`DEPTH_MAX`] deep.
-pub(super) fn canonical(value: &str) -> Option<String> {
+pub(crate) fn canonical(value: &str) -> Option<String> {
     let mut out = String::with_capacity(value.len());
     Canonicalizer { value, at: 0 }.value(&mut out, 0)?;
     Some(out)

@@ -1,12 +1,12 @@
 //! Conditions in JSON paths: `[?(@.price > 10 && @.name != 'x')]`.
 
-use super::super::text::scalar;
 use super::{Reader, Step, follow};
+use crate::json_text::scalar;
 use std::cmp::Ordering;
 
 /// A condition on a value. It is true if all terms of one of these lists are.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::json) struct Condition(Vec<Vec<Term>>);
+pub(crate) struct Condition(Vec<Vec<Term>>);
 
 #[derive(Debug, Clone, PartialEq)]
 enum Term {

@@ -1,6 +1,6 @@
 //! The parameters of operators. Lineages and state descriptors are both composed of these.
 
-use super::{Encoder, Scope, named_columns, node, optional, unordered};
+use crate::canonical::{Encoder, Scope, named_columns, node, optional, unordered};
 use crate::{
     EarliestStep, End, Grouping, JoinCondition, JoinKind, JoinScope, JoinStep, Lateness, Matching, Navigation,
     RangeCondition, Ranking, Reading, Skip, SortColumn, Step, TopStep, WindowShape, Windows,

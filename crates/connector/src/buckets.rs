@@ -1,6 +1,6 @@
 //! Adapts identities to the asynchronous credential providers of `object_store`.
 
-use crate::{aws, google};
+use crate::{aws, cloud, google};
 use async_trait::async_trait;
 use highwater_core::error::{Error, Result};
 use object_store::aws::{AwsCredential, AwsCredentialProvider};
@@ -50,7 +50,7 @@ async fn in_background<T: Send + 'static>(
         tokio::task::spawn_blocking(fetch).await.unwrap_or_else(|error| Err(Error::internal(error.to_string())));
     fetched.map_err(|error| object_store::Error::Generic {
         store: "credentials",
-        source: super::with_advice(&error).into(),
+        source: cloud::with_advice(&error).into(),
     })
 }
 

@@ -1,16 +1,52 @@
-//! The columns that plan revision 1 infers from JSON and CSV. The state of its pipelines has their types.
+//! The columns that earlier releases inferred. The state of their pipelines has these types.
 
+use crate::session::Session;
 use crate::session::schema_inference::fields;
 use arrow::csv::reader::Format as ArrowFormat;
 use arrow::datatypes::{DataType, Field};
 use highwater_connector::Sample;
 use highwater_core::error::{Error, Result};
+use highwater_core::text::without_mark;
 use highwater_format::inference::{Inferred, Kind, Mode, changed_row};
-use highwater_format::{BYTE_ORDER_MARK, Format, avro_inference};
+use highwater_format::{Format, avro_inference};
+use highwater_plan::{Fallback, RetiredSetting};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The columns in `sample`; none if its records have no field names.
+impl Session<'_> {
+    /// True if each table that is sampled now gets the types of 0.3.0.
+    pub fn has_only_lossy_types(&self) -> bool {
+        self.choices.has_fallback(&Fallback::AllLossyTypes) || RetiredSetting::LossyInference.applies()
+    }
+
+    /// The `columns` of `table`, of which those with a [`Fallback::LossyType`] are replaced by their `lossy` namesakes.
+    pub fn with_lossy_types(
+        &mut self,
+        table: &str,
+        mut columns: Vec<Field>,
+        lossy: impl FnOnce() -> Result<Vec<Field>>,
+    ) -> Result<Vec<Field>> {
+        let fallback = |column: &Field| Fallback::LossyType(table.to_owned(), column.name().clone());
+        if self.has_only_lossy_types() {
+            let lossy = lossy()?;
+            let differing = lossy.iter().filter(|column| !columns.contains(column));
+            self.choices.fallbacks.get_or_insert_default().extend(differing.map(fallback));
+            return Ok(lossy);
+        }
+
+        let is_lossy = |column: &Field| self.choices.has_fallback(&fallback(column));
+        if columns.iter().any(is_lossy) {
+            for old in lossy()?.into_iter().filter(is_lossy) {
+                if let Some(column) = columns.iter_mut().find(|column| column.name() == old.name()) {
+                    *column = old;
+                }
+            }
+        }
+        Ok(columns)
+    }
+}
+
+/// The columns that plan revision 1 infers from `sample`; none if its records have no field names.
 pub(crate) fn columns(sample: Sample) -> Result<Vec<Field>> {
     let sample = flatten(sample)?;
     let mut columns = match &sample {
@@ -39,7 +75,7 @@ fn flatten(sample: Sample) -> Result<Sample> {
     csv = settings.quote.into_iter().fold(csv, ArrowFormat::with_quote);
     csv = settings.escape.into_iter().fold(csv, ArrowFormat::with_escape);
     csv = settings.comments.then_some(b'#').into_iter().fold(csv, ArrowFormat::with_comment);
-    let found = csv.infer_schema(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text), None);
+    let found = csv.infer_schema(without_mark(&text), None);
     let (schema, _) = found.map_err(|error| Error::data(format!("its first lines are not valid CSV: {error}")))?;
     Ok(Sample::Columns(Arc::new(schema)))
 }

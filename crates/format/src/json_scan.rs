@@ -3,7 +3,9 @@
 //! Columns decode their values later, by type: numbers keep all their digits, and fields that no column wants cost no more than this scan.
 //! The scanner checks the structure of objects, arrays and strings. Whether `1-2` is a number is checked by the column that reads it.
 
-use super::field_order::{FieldOrder, LastField};
+pub mod field_order;
+
+use field_order::{FieldOrder, LastField};
 use memchr::memchr;
 use std::borrow::Cow;
 use wide::u8x16;
@@ -51,12 +53,12 @@ impl<'a> Scanner<'a> {
     }
 
     /// Begins at position `at` of `text`.
-    pub(super) fn at(text: &'a str, at: usize) -> Self {
+    pub(crate) fn at(text: &'a str, at: usize) -> Self {
         Scanner { text, at }
     }
 
     /// The number of bytes that were consumed.
-    pub(super) fn position(&self) -> usize {
+    pub(crate) fn position(&self) -> usize {
         self.at
     }
 
@@ -69,13 +71,13 @@ impl<'a> Scanner<'a> {
 
     /// The text that was consumed since position `start`.
     #[inline(always)]
-    pub(super) fn since(&self, start: usize) -> &'a str {
+    pub(crate) fn since(&self, start: usize) -> &'a str {
         &self.text[start..self.at]
     }
 
     /// Lets `consume` advance a copy of the scanner. A scanner stays in registers only if no function that is not inlined gets its address.
     #[inline(always)]
-    pub(super) fn with_copy<R>(&mut self, consume: impl FnOnce(&mut Self) -> R) -> R {
+    pub(crate) fn with_copy<R>(&mut self, consume: impl FnOnce(&mut Self) -> R) -> R {
         let mut copy = self.clone();
         let result = consume(&mut copy);
         self.at = copy.at;
@@ -161,7 +163,7 @@ impl<'a> Scanner<'a> {
 
     /// Consumes a value and returns the position of its start.
     #[inline(always)]
-    pub(super) fn skip_value(&mut self) -> Result<usize, String> {
+    pub(crate) fn skip_value(&mut self) -> Result<usize, String> {
         let start = self.at;
         match self.text.as_bytes().get(start..start + WINDOW_BYTES).and_then(<[u8]>::first_chunk).and_then(short_value)
         {
@@ -299,7 +301,7 @@ impl<'a> Scanner<'a> {
     /// Consumes the text up to the value of the field after `last`, and returns what its name resolves to. If there is no such field, it
     /// consumes the end of the object.
     #[inline(always)]
-    pub(super) fn next_field<T: Copy>(
+    pub(crate) fn next_field<T: Copy>(
         &mut self,
         order: &mut FieldOrder<T>,
         last: &mut LastField,
@@ -459,7 +461,7 @@ fn letter(text: &str) -> Option<(char, usize)> {
 }
 
 /// Removes the white space outside strings.
-pub(super) fn compact(value: &str) -> Cow<'_, str> {
+pub(crate) fn compact(value: &str) -> Cow<'_, str> {
     if !value.bytes().any(|byte| matches!(byte, b' ' | b'\n' | b'\r' | b'\t')) {
         return Cow::Borrowed(value);
     }

@@ -25,6 +25,8 @@ pub(crate) struct Planner<'a> {
     front_end: FrontEnd<'a>,
     /// See [`Choices::known_tables`] and [`Choices::released_tables`]. They hold for all choices that are tried.
     stored: RefCell<(BTreeMap<String, KnownTable>, BTreeSet<String>)>,
+    /// The [original](Plan::original) of all further plans.
+    pub original: RefCell<Option<Arc<Plan>>>,
 }
 
 impl<'a> Planner<'a> {
@@ -33,7 +35,8 @@ impl<'a> Planner<'a> {
         connectors: &'a dyn Connectors,
         front_end: impl Fn(&Choices, &dyn Connectors) -> Result<Plan> + 'a,
     ) -> Self {
-        Planner { settings, sql: None, connectors, front_end: Box::new(front_end), stored: RefCell::default() }
+        let front_end = Box::new(front_end);
+        Planner { settings, sql: None, connectors, front_end, stored: RefCell::default(), original: RefCell::default() }
     }
 
     pub fn of_sql(text: Text<'a>, overrides: &'a [(String, String)], connectors: &'a dyn Connectors) -> Result<Self> {
@@ -79,7 +82,8 @@ impl<'a> Planner<'a> {
         let choices = &Choices { known_tables, released_tables, ..choices.clone() };
         let unbounded =
             Unbounded { connectors: self.connectors, tables: &choices.unbounded, sources: RefCell::default() };
-        (self.front_end)(choices, &unbounded).map(|plan| unbounded.with_own_sources(plan))
+        let plan = unbounded.with_own_sources((self.front_end)(choices, &unbounded)?);
+        Ok(Plan { original: self.original.borrow().clone(), ..plan })
     }
 }
 

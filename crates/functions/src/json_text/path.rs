@@ -5,10 +5,9 @@
 
 mod filter;
 
-use super::text::is_valid;
+use super::is_valid;
 use filter::Condition;
-use highwater_format::json::DEPTH_MAX;
-use highwater_format::json::scan::{Scanner, unquoted};
+use highwater_format::json_scan::{DEPTH_MAX, Scanner, unquoted};
 use std::borrow::Cow;
 
 const NOTHING: &str = "the path leads to no value";
@@ -16,7 +15,7 @@ const WRONG: &str = "the text is not JSON";
 
 /// A compiled SQL/JSON path expression.
 #[derive(Debug, PartialEq)]
-pub(super) struct Path {
+pub(crate) struct Path {
     /// True if a value that is not there counts as empty, false if as an error.
     pub lax: bool,
     steps: Vec<Step>,
@@ -27,7 +26,7 @@ pub(super) struct Path {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Member(String),
     /// An element; negative numbers count from the end.
     Element(i64),
@@ -43,7 +42,7 @@ pub(super) enum Step {
 
 /// The result of a path.
 #[derive(Debug, PartialEq)]
-pub(super) enum Found<'a> {
+pub(crate) enum Found<'a> {
     One(&'a str),
     /// The matches of a path that can have several.
     Many(Vec<&'a str>),
@@ -149,7 +148,7 @@ fn is_name(quoted: &str, name: &str) -> bool {
 }
 
 /// The value that `steps`, which match one at most, find in `value`.
-pub(super) fn follow<'a>(value: &'a str, steps: &[Step]) -> Option<&'a str> {
+pub(crate) fn follow<'a>(value: &'a str, steps: &[Step]) -> Option<&'a str> {
     steps.iter().try_fold(value, |value, step| match step {
         Step::Member(name) => member_of(value, name),
         Step::Element(number) => {
@@ -212,14 +211,14 @@ fn place(number: i64, length: usize) -> Option<usize> {
 }
 
 /// The elements of an array; None if `value` is none.
-pub(super) fn elements(value: &str) -> Option<Vec<&str>> {
+pub(crate) fn elements(value: &str) -> Option<Vec<&str>> {
     let mut elements = Vec::new();
     Scanner::new(value).array(|element| elements.push(element)).ok()?;
     Some(elements)
 }
 
 /// The members of an object, with their names; None if `value` is none.
-pub(super) fn members(value: &str) -> Option<Vec<(Cow<'_, str>, &str)>> {
+pub(crate) fn members(value: &str) -> Option<Vec<(Cow<'_, str>, &str)>> {
     let mut members = Vec::new();
     let read = Scanner::new(value).object(|name, value| {
         members.push((unquoted(name)?, value));
@@ -229,7 +228,7 @@ pub(super) fn members(value: &str) -> Option<Vec<(Cow<'_, str>, &str)>> {
 }
 
 /// The last member of `object` with this key; None if it is no object.
-pub(super) fn member_of<'a>(object: &'a str, key: &str) -> Option<&'a str> {
+pub(crate) fn member_of<'a>(object: &'a str, key: &str) -> Option<&'a str> {
     member(&mut Scanner::new(object), key).ok()?
 }
 
@@ -241,7 +240,7 @@ fn parts(value: &str) -> Option<Vec<&str>> {
 }
 
 /// Reads the text of a path.
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     pub rest: &'a str,
 }
 

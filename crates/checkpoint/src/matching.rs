@@ -42,8 +42,8 @@ impl Match {
     }
 }
 
-/// As [`match_states`](super::match_states), for a manifest that has descriptors.
-pub(super) fn match_descriptors(manifest: &Manifest, plan: &Plan) -> Result<Vec<Match>> {
+/// As [`match_states`](crate::decide::match_states), for a manifest that has descriptors.
+pub(crate) fn match_descriptors(manifest: &Manifest, plan: &Plan) -> Result<Vec<Match>> {
     manifest.steps.iter().try_for_each(|state| expect_known_version(manifest, state))?;
     let outputs = plan.outputs_by_step();
     let other_readers = plan.steps.iter().filter(|step| !matches!(step.action, Action::View(_)));
@@ -122,8 +122,10 @@ impl Matcher<'_> {
         let by_name: HashMap<&String, usize> = self.planned.iter().map(|planned| &planned.step.name).zip(0..).collect();
         let pair = |(old, state): (usize, &StepState)| match &state.successor {
             Some(name) => self.candidate(*by_name.get(name)?, old),
-            None => (is_same_plan && self.planned.get(old)?.descriptor == state.descriptor)
-                .then(|| (old, old, Fit::default())),
+            None if is_same_plan && old < self.planned.len() => {
+                self.candidate(old, old).filter(|(_, _, fit)| *fit == Fit::default())
+            }
+            None => None,
         };
         let candidates = self.manifest.steps.iter().enumerate().filter_map(pair).collect();
         self.assign(candidates);
