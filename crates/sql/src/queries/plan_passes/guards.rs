@@ -4,6 +4,7 @@
 //! an expression out of its condition: pushed filters, common subexpressions and join keys. Expressions that cannot fail pass unchanged.
 
 use super::guarded_subqueries::{Role, map_subqueries};
+use super::opaque_calls::Sharing;
 use super::subquery_exprs::has_subquery;
 use super::temporal_filters::stays_above;
 use crate::names::from::temporal::TemporalJoin;
@@ -19,7 +20,6 @@ use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Extension, Filter, Join, LogicalPlan, Projection, Subquery, SubqueryAlias};
 use datafusion_expr::utils::{conjunction, merge_schema, split_conjunction, split_conjunction_owned};
 use datafusion_expr::{BinaryExpr, Expr, Operator, ScalarUDF};
-use datafusion_optimizer::common_subexpr_eliminate::CommonSubexprEliminate;
 use datafusion_optimizer::push_down_filter::PushDownFilter;
 use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use highwater_functions::Rowwise;
@@ -247,7 +247,7 @@ impl OptimizerRule for GuardedSharing {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let shared = CommonSubexprEliminate::new().rewrite(map_expressions(plan, hide_guarded)?, config)?;
+        let shared = Sharing.rewrite(map_expressions(plan, hide_guarded)?, config)?;
         let reveal = |part| match part {
             Expr::ScalarFunction(mut call) if call.func == *UNSHARED => Ok(Transformed::yes(call.args.remove(0))),
             other => Ok(Transformed::no(other)),
