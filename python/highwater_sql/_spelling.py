@@ -15,7 +15,7 @@ import pyarrow as pa
 class Row(dict[str, Any]):
     """A dict whose keys are also found by their declared spelling.
 
-    The keys themselves are in lower case, because programs for 0.3.0 rely on that in `**row`, `row.items()` and `json.dumps(row)`.
+    The keys themselves are in lower case, because programs rely on that in `**row`, `row.items()` and `json.dumps(row)`.
     """
 
     __slots__ = ("_keys",)

@@ -49,6 +49,7 @@ make_store() {
   # Ticks of rows and a kill at a numbered commit give the same store on a machine of any speed. Few checkpoints keep it small,
   # but it takes more than nine until deltas are folded into a base.
   case $1 in
+    aggregates) killed_at commit.recorded@2 --workers 2 --set 'checkpoint_interval=1 epochs' --set 'tick=24 rows' ;;
     backfilled*) add_queries "${@:2}" ;;
     endless) killed_at row.200 ;;
     written_at_least_once) stopped_after 50 ;;
@@ -87,8 +88,7 @@ for name in "${names[@]}"; do
   make_whole "$name"
   make_store "$name"
   case $name in
-    arrival | change_streams | corrected | expiring | flink_* | indexed | ordered | updating | windows) HIGHWATER_STATE_MEMORY=0 make_store "$name.spilled" ;;&
-    corrected) make_store "$name.revision1" --set plan_revision=1 && make_store "$name.revision2" --set plan_revision=2 ;;
+    arrival | change_streams | corrected | expiring | flink_* | indexed | ordered | updating | windows) HIGHWATER_STATE_MEMORY=0 make_store "$name.spilled" ;;
     backfilled) make_store "$name.from_now" --from-now ;;
   esac
 done

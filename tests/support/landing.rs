@@ -3,16 +3,17 @@
 use crate::support::pipeline::{LIMIT, plan, texts};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::manifest::Manifest;
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::error::Error;
-use highwater::plan::WEIGHT;
-use highwater::runtime::control::RunControl;
-use highwater::runtime::{Environment, Running, Workers, start_follower, start_with};
+use highwater::runtime::{Running, Workers};
 use highwater::time::SystemClock;
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::store::Store;
+use highwater_plan::WEIGHT;
+use highwater_runtime::process::control::RunControl;
+use highwater_runtime::{Environment, start_follower, start_with};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
@@ -120,6 +121,23 @@ impl Run {
     ) -> Run {
         let sink = MemorySink::new();
         let plan = plan(text, &connectors.with_sink("out", Arc::new(sink.clone())));
+        Run::of_plan(follower, text, plan, sink, workers, environment)
+    }
+
+    /// Starts `plan`, which was made of `text`.
+    pub fn start_planned(text: &str, plan: highwater_plan::Plan) -> Run {
+        let environment = Environment::new(Arc::new(SystemClock::default()));
+        Run::of_plan(None, text, plan, MemorySink::new(), 1, environment)
+    }
+
+    fn of_plan(
+        follower: Option<u64>,
+        text: &str,
+        plan: highwater_plan::Plan,
+        sink: MemorySink,
+        workers: usize,
+        environment: Environment,
+    ) -> Run {
         let followed = plan.sources().filter(|(_, step)| !step.source.bounded());
         let followed = followed.map(|(id, _)| plan.steps[id].name.clone()).collect();
         let running = match follower {

@@ -16,11 +16,11 @@ use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::{MemorySink, MemorySource};
 use highwater::error::Result;
 use highwater::plan::Plan;
-use highwater::runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
-use highwater::runtime::metrics::Snapshot;
 use highwater::runtime::{self, Workers};
 use highwater::sql::{self, Text};
 use highwater::time::{Clock, SystemClock};
+use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
+use highwater_runtime::metrics::Snapshot;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -89,6 +89,12 @@ pub fn plan(text: &str, connectors: &dyn Connectors) -> Plan {
     plan.settings.state_memory =
         plan.settings.state_memory.or(random.filter(|_| std::env::var_os("HIGHWATER_STATE_MEMORY").is_none()));
     plan
+}
+
+/// Plans `text` with `choices`, whatever its store has. Only this gives a new pipeline old rules or fallbacks.
+pub fn plan_with(text: &str, choices: &highwater_plan::Choices, connectors: &dyn Connectors) -> Plan {
+    let planned = highwater_sql::plan_with(Text { name: "test.sql", sql: text }, &[], choices, connectors);
+    planned.unwrap_or_else(|error| panic!("{error:?}\n{text}"))
 }
 
 /// Runs `text` to its end; of several processes, process 0's answer.
@@ -324,7 +330,7 @@ impl Table {
             Field::new("ts", DataType::Timestamp(TimeUnit::Microsecond, None), true),
         ]));
         let mut loose: Vec<Field> = schema.fields().iter().map(|field| field.as_ref().clone()).collect();
-        loose.push(Field::new(highwater::plan::WEIGHT, DataType::Int64, false));
+        loose.push(Field::new(highwater_plan::WEIGHT, DataType::Int64, false));
         let loose = Arc::new(Schema::new(loose));
         let piece = |number: usize, rows: &[Row]| {
             // the rows of a key are in one split

@@ -171,7 +171,7 @@ test("the detail of a cause is listed, and a running pipeline shows the error th
 test("only flags and commands that have a counterpart are replaced, and no name of the user", async () => {
   const cases = {
     "change it back, or pass --allow-dropped-state": "change it back, or choose Allow dropped state",
-    "with --reprocess, or with --set plan_revision=2": "with Reprocess, or with SET 'plan_revision' = '2';",
+    "with --reprocess, or with --set inflight_epochs=2": "with Reprocess, or with SET 'inflight_epochs' = '2';",
     "`highwater logs a` shows it; then `highwater start a`": "Output shows it; then Start",
     "`highwater submit FILE --workers N` gives it more": "Workers gives it more",
     "`highwater server node ls` shows them; use the same --store": "Nodes shows them; use the same --store",

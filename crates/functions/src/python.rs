@@ -19,11 +19,12 @@ pub mod preload;
 mod process;
 mod scalar;
 
-pub use code::{Code, Loading};
+pub use code::Code;
 pub use connector::PythonConnector;
 pub use pool::Pool;
 pub use preload::Preload;
 
+use crate::type_text;
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_format::declared::DeclaredField;
 use serde::Serialize;
@@ -87,7 +88,9 @@ impl PythonFunction {
     /// A hash of the code and of its declaration. Limits are left out, so that they can be raised without a change of the plan.
     pub fn digest(&self) -> [u8; 32] {
         let PythonFunction { arguments, returns, state, strict, entry, kind, code, .. } = self;
-        let declared = format!("{arguments:?} {returns:?} {state:?} {strict} {entry} {}\n", *kind == Kind::Arrow);
+        let (arguments, state) = (type_text::of_fields(arguments), type_text::of_fields(state));
+        let returns = type_text::of_type(returns);
+        let declared = format!("{arguments} {returns} {state} {strict} {entry} {}\n", *kind == Kind::Arrow);
         *blake3::Hasher::new().update(declared.as_bytes()).update(&code.source).finalize().as_bytes()
     }
 

@@ -3,7 +3,7 @@
 //! They are both an input and a result of planning. Each checkpoint stores them, and the next start plans with them, so that it arrives
 //! at the steps that the state was made for.
 
-use crate::Rules;
+use crate::{Fallback, Rules};
 use highwater_connector::catalog::KnownTable;
 use highwater_connector::table_status::TableStatus;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,9 @@ pub struct Choices {
     /// The tables and views that have old rules. Planning adds those that a query with old rules uses.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub relations: BTreeMap<String, Rules>,
+    /// The older meanings that queries and columns keep beside their rules. None if a checkpoint has not recorded them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fallbacks: Option<BTreeSet<Fallback>>,
     /// The tables that are planned as unbounded, even if they have become bounded since.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unbounded: BTreeSet<String>,
@@ -115,6 +118,11 @@ impl Choices {
     /// These choices with the current rules for all queries, tables and views.
     pub fn with_current_rules(&self) -> Choices {
         Choices { rules: Rules::default(), queries: BTreeMap::new(), relations: BTreeMap::new(), ..self.clone() }
+    }
+
+    /// True if these choices have `fallback`.
+    pub fn has_fallback(&self, fallback: &Fallback) -> bool {
+        self.fallbacks.as_ref().is_some_and(|all| all.contains(fallback))
     }
 
     /// The rules of the queries that write the table or materialized view `name`.

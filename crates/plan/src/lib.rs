@@ -27,7 +27,7 @@ pub mod generated_names;
 mod grouping_sets;
 mod join;
 mod keys;
-pub mod legacy;
+mod legacy;
 mod lineage;
 mod lookup_sources;
 mod matching;
@@ -75,7 +75,6 @@ pub use join::{
     AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupRetry, LookupStep, TimeBounds, WindowBounds,
 };
 pub use keys::{may_move_keys, net_changes_for};
-pub use legacy::identity::Identity;
 pub use legacy::rules::{Fallback, Old, RetiredSetting, Revision, Rules};
 pub use lineage::{Lineage, Trace};
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};

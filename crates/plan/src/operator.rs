@@ -68,9 +68,8 @@ pub trait Operator: Send {
 
     /// Emits all restored rows again, as of before the first epoch, for steps that rebuild their state from their input. Called once, after
     /// [`Operator::restored`], by the runtime.
-    fn replay_restored(&mut self, out: &mut Output) -> Result<()> {
-        #[expect(deprecated, reason = "operators that implement the former name keep working")]
-        self.again(out)
+    fn replay_restored(&mut self, _out: &mut Output) -> Result<()> {
+        Ok(())
     }
 
     /// Returns a snapshot: the whole state as one delta. Called once, after [`Operator::restored`]; the operator is not used afterwards. On
@@ -78,8 +77,8 @@ pub trait Operator: Send {
     ///
     /// The default fails. Checkpoints then keep all deltas of the operator instead of a snapshot.
     fn snapshot(&mut self) -> Result<Delta> {
-        #[expect(deprecated, reason = "operators that implement the former name keep working")]
-        self.whole()
+        defaults::note_call();
+        Err(Error::invalid("the operator does not implement `snapshot`"))
     }
 
     /// The rows that `keys` had at the end of the last complete epoch, of an operator that keeps one for each key; none if they had none.
@@ -97,19 +96,6 @@ pub trait Operator: Send {
     /// Approximate size of the state in memory, in bytes, for metrics and for the error at the memory limit.
     fn state_bytes(&self) -> usize {
         0
-    }
-
-    /// Former name of [`Operator::replay_restored`].
-    #[deprecated(note = "renamed to `replay_restored`")]
-    fn again(&mut self, _out: &mut Output) -> Result<()> {
-        Ok(())
-    }
-
-    /// Former name of [`Operator::snapshot`].
-    #[deprecated(note = "renamed to `snapshot`")]
-    fn whole(&mut self) -> Result<Delta> {
-        defaults::note_call();
-        Err(Error::invalid("the operator does not implement `snapshot`"))
     }
 }
 

@@ -5,6 +5,7 @@ pub mod diff;
 pub mod files;
 mod footprints;
 pub mod inspect;
+mod legacy;
 pub mod preview;
 pub mod project;
 pub mod reconciliation;

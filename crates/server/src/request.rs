@@ -6,8 +6,8 @@ mod replacement;
 mod stores;
 
 use self::collisions::warn_of_readers;
-use crate::cluster::features::Feature;
 use crate::cluster::record::{Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
+use crate::cluster::releases::too_old;
 use crate::cluster::state::{State, find_pipeline};
 use crate::definition::connections::Connections;
 use crate::definition::files::checksums;
@@ -152,7 +152,7 @@ impl Server {
         let checkpoint = newest_checkpoint(&accepted.name, &accepted.definition)?;
         let state = self.state();
         let mut warnings = self.expect_no_collision(&state, &accepted, submission, checkpoint)?;
-        let dry_run = self.predict_handover(self.effect(&accepted, checkpoint)?, &accepted, submission, checkpoint)?;
+        let dry_run = self.predict_handover(self.effect(&accepted, checkpoint)?, &accepted, submission, checkpoint);
         if submission.owner.is_none() {
             warnings.extend(warn_of_readers(&state, &accepted.name, &dry_run.effects));
         }
@@ -162,9 +162,13 @@ impl Server {
 
     /// Checks the definition, the start options and the expected version of `submission`.
     fn accept(&self, name: Option<Name>, submission: &Submission) -> Result<Accepted> {
-        // A rollback has to work during a rolling upgrade, too. It then resumes from the latest checkpoint, and warns of what stays outdated.
-        let undo = submission.first_start.undo && self.state().node_without(Feature::Undo).is_none();
-        let options = StartOptions { undo, ..submission.first_start.clone() };
+        let joined = self.me().joined;
+        if let Some(older) = self.state().nodes.values().find(|known| known.joined > joined && known.node.is_too_old())
+        {
+            return Err(too_old(&older.node.name));
+        }
+
+        let options = &submission.first_start;
         let mut first_start = options.kept()?;
         let is_named = name.is_some();
         let (name, mut definition, draft, footprint) = self.defined(name, submission)?;
@@ -181,7 +185,7 @@ impl Server {
         expect_savepoint(&name, &definition, &submission.first_start, &self.places)?;
         // Once there is a checkpoint the option has no effect, so it must not restart the pipeline either.
         if options.write_again && matches!(newest_checkpoint(&name, &definition), Ok(Some(_))) {
-            first_start = StartOptions { write_again: false, ..options }.kept()?;
+            first_start = StartOptions { write_again: false, ..options.clone() }.kept()?;
         }
         Ok(Accepted { name, is_named, definition, draft, footprint, first_start })
     }
@@ -312,30 +316,40 @@ impl Server {
         // A pipeline's own name before one of its tables is ignored, like any unknown qualifier.
         let likely_name = name.as_ref().map_or_else(|| unnamed::name_from_file(&draft.file), Name::to_string);
         draft.upstream_views.retain(|view, _| split_name(view).0 != likely_name);
-        let found = self.inspect(&draft)?;
-        draft.files = self.received(&found.files)?;
+
+        let repeated = name.as_ref().and_then(|name| Some((name, self.repeated_version(name, &draft)?)));
+        let (found, planned) = if let Some((name, stored)) = repeated {
+            draft.language = stored.language;
+            self.inspect_stored(name, &stored, draft.clone())?
+        } else {
+            (self.inspect(&draft)?, draft.clone())
+        };
+        // The process has seen the migrated files, but a version keeps those that were submitted.
+        let submitted = std::mem::replace(&mut draft.files, self.received(&found.files)?);
+        for (path, content) in submitted.0 {
+            draft.files.0.entry(path).and_modify(|read| *read = content);
+        }
+
         let name = match name {
             Some(name) => name,
             None => Name::new(&found.name.clone().unwrap_or_else(|| unnamed::name_from_file(&draft.file)))?,
         };
         let store = self.store_of(&name, &draft, found.store.as_deref(), &submission.first_start)?;
         if found.uses_python {
-            self.load_python(&draft)?;
+            self.load_python(&planned)?;
         }
-        let mut files = checksums(&draft.files);
-        if let Some(project) = &draft.project
-            && self.complete_project(project)?.chunks().any(|chunk| !files.values().any(|named| named == chunk))
-        {
-            files.insert(Definition::NEEDS_PROJECT.to_owned(), String::new());
+        if let Some(project) = &draft.project {
+            self.complete_project(project)?;
         }
         let definition = Definition {
             file: draft.file.clone(),
             blake3: checksum(draft.text.as_bytes()),
+            language: draft.language,
             folder: draft.folder.display().to_string(),
             directory: draft.directory.display().to_string(),
             settings: draft.settings.clone(),
             stored_as: settle(self.other_stored_name(&name, &draft, found.name.as_deref(), &store))?,
-            files,
+            files: checksums(&draft.files),
             project: draft.project.clone(),
             keeps_python_results: draft.project.is_some() && found.keeps_python_results,
             store,

@@ -40,7 +40,7 @@ impl Files {
 
     /// The inferred columns, and the warnings and errors.
     fn infer(&self, options: &str, settings: &str) -> (String, String) {
-        let (table, said) = self.call(&["tables", "--format", "sql"], "", options, settings);
+        let (table, said) = self.call(&["show", "tables", "--format", "sql"], "", options, settings);
         let lines = table.lines().skip(1).take_while(|line| !line.starts_with(')') && !line.contains("WATERMARK"));
         (lines.map(|line| line.trim().trim_end_matches(',')).collect::<Vec<_>>().join(", "), said)
     }
@@ -85,10 +85,6 @@ fn json_is_inferred_as_it_is_read() {
     assert_eq!(ids.query("", JSON, "SELECT * FROM t").0, r#"{"id":18446744073709551615} {"id":-1}"#);
     let guessed =
         format!(r#"{{"a":[1,"x"],"b":[9007199254740993,0.5],"c":{{"d":null}},"e":1{},"":1}}"#, "0".repeat(38));
-    let warnings = [r#""a[]": STRING"#, r#""b[]": DOUBLE"#, r#""c.d": STRING"#, r#""e": STRING"#, r#""": left out"#];
-    let (columns, said) = Files::new(&[&guessed]).infer(JSON, "SET 'schema_inference' = 'legacy';");
-    assert_eq!(columns, "a ARRAY<STRING>, b ARRAY<DOUBLE>, c ROW<d STRING>, e STRING");
-    assert_says(&said, &warnings);
     assert_eq!(Files::new(&[&guessed]).query("", JSON, "SELECT * FROM t"), (guessed, String::new()));
     check_inferred(&[r#"[{"a":1},{"b":2}]"#], &format!("{JSON}, 'json.dialect' = 'flink'"), "a BIGINT, b BIGINT", &[]);
     let change = r#"{"op":"c","after":{"id":1}}"#;
@@ -173,14 +169,6 @@ fn a_failed_inference_has_the_advice_of_the_reader() {
     check(b"a\tb\n1\t2", CSV, "set 'csv.delimiter' = '\\t'");
     check(b"Sales,,\na,b,c\n1,2,3", CSV, "if that is a title");
     check(b"Sales\na,b\n1,2", CSV, "if that is a title");
-}
-
-#[test]
-fn revision_1_infers_the_types_that_its_state_has() {
-    let first = "SET 'plan_revision' = '1';";
-    assert_eq!(Files::new(&["zip,n\n02134,1\n"]).infer(CSV, first).0, "zip BIGINT, n BIGINT");
-    assert_eq!(Files::new(&["n\n1\n", "n\n2\n"]).infer(CSV, first).0, "n STRING");
-    assert_eq!(Files::new(&["{\"id\":[18446744073709551615]}\n{\"a\":NaN}"]).infer(JSON, first).0, "id ARRAY<DOUBLE>");
 }
 
 #[test]

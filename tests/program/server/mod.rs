@@ -10,13 +10,14 @@ mod diff;
 mod guards;
 mod handovers;
 mod insight;
+mod json_output;
 mod kills;
 mod live;
 #[cfg(feature = "postgres")]
 mod mirrors;
 #[cfg(feature = "postgres")]
 mod mistakes;
-mod names;
+mod older_nodes;
 mod outages;
 mod page;
 #[cfg(feature = "postgres")]
@@ -31,6 +32,7 @@ mod released;
 mod repairs;
 mod repository;
 mod resources;
+mod retired_settings;
 mod scaling;
 mod security;
 mod several;
@@ -45,8 +47,8 @@ mod why;
 
 use crate::support::kafka;
 use crate::support::waiting::back_off;
-use highwater::broker::{Broker, Config};
-use highwater::runtime::spawn::{descendants, start_ticks};
+use highwater_broker::{Broker, Config};
+use highwater_runtime::process::spawn::{descendants, start_ticks};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -185,7 +187,7 @@ impl Machine {
     }
 
     fn describe(&self, name: &str) -> Value {
-        serde_json::from_str(&self.ask(&["describe", name, "--output", "json"])).unwrap()
+        serde_json::from_str(&self.ask(&["status", name, "--format", "json"])).unwrap()
     }
 
     fn wait_for_status(&self, name: &str, status: &str) -> Value {
@@ -338,10 +340,10 @@ fn wait_for<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
 fn a_pipeline_outlives_its_process_and_its_server() {
     let mut machine = Machine::new(&[("copy.sql", COPY)]);
     machine.append(0..10);
-    assert!(machine.ask(&["ls"]).starts_with("there are no pipelines"));
+    assert!(machine.ask(&["status"]).starts_with("there are no pipelines"));
     assert_eq!(machine.ask(&["submit", "copy.sql"]), "copy: starting, version 1\n");
     machine.wait_for_copies(10);
-    let listed = machine.ask(&["ls"]);
+    let listed = machine.ask(&["status"]);
     assert!(listed.contains("copy") && listed.contains("running"), "{listed}");
 
     let killed = machine.process();
@@ -429,7 +431,7 @@ fn a_wrong_definition_is_refused_with_the_words_of_check() {
     assert_eq!(answer.json()["also"][0]["place"]["line"], 4, "{}", answer.body);
     let (code, _, said) = machine.run(&["submit", "wrong.sql", "--name", "a/b"]);
     assert!(code == 2 && said.contains("'a/b' is not a name for a pipeline"), "{said}");
-    assert!(machine.ask(&["ls"]).starts_with("there are no pipelines"));
+    assert!(machine.ask(&["status"]).starts_with("there are no pipelines"));
 }
 
 #[test]
@@ -438,7 +440,7 @@ fn what_fails_waits_for_a_person_and_says_why() {
     machine.ask(&["submit", "copy.sql"]);
     let failed = machine.wait_for_status("copy", "failed");
     assert_eq!(failed["error"]["title"], "data", "{failed}");
-    for command in [&["ls"][..], &["describe", "copy"]] {
+    for command in [&["status"][..], &["status", "copy"]] {
         let shown = machine.ask(command);
         assert!(shown.contains("failed") && shown.contains("in.jsonl") && shown.contains("line 2"), "{shown}");
     }
@@ -460,7 +462,7 @@ fn a_definition_has_versions_and_a_pipeline_a_life_after_its_removal() {
     assert_eq!(machine.describe("copy")["attempt"], 1);
     let first = machine.process();
 
-    machine.ask(&["restart", "copy"]);
+    machine.ask(&["start", "copy", "--restart"]);
     wait_for("restart", || (machine.describe("copy")["attempt"] == 2).then_some(()));
     assert_ne!(machine.process(), first);
 
@@ -479,7 +481,7 @@ fn a_definition_has_versions_and_a_pipeline_a_life_after_its_removal() {
 
     let removed = machine.ask(&["rm", "copy"]);
     assert!(removed.contains("its checkpoints stay in"), "{removed}");
-    let (code, _, said) = machine.run(&["describe", "copy"]);
+    let (code, _, said) = machine.run(&["status", "copy"]);
     assert!(code == 2 && said.contains("there is no pipeline 'copy'"), "{said}");
     machine.append(20..30);
     machine.ask(&["submit", "copy.sql"]);
@@ -627,9 +629,9 @@ fn a_repeated_request_is_granted_once() {
 fn a_command_without_a_server_says_how_to_have_one() {
     let mut machine = Machine::new(&[]);
     machine.end(Signal::SIGTERM);
-    let (code, _, said) = machine.run(&["ls"]);
+    let (code, _, said) = machine.run(&["status"]);
     assert!(code == 4 && said.contains("no server answers") && said.contains("`highwater server`"), "{said}");
-    let (code, _, said) = machine.run(&["ls", "--server", "nonsense"]);
+    let (code, _, said) = machine.run(&["status", "--server", "nonsense"]);
     assert!(code == 2 && said.contains("'nonsense' is not the address of a server"), "{said}");
 }
 

@@ -6,23 +6,24 @@ use crate::support::web::Web;
 use arrow::array::AsArray;
 use arrow::array::BinaryArray;
 use arrow::datatypes::{DataType, Field, Schema};
-use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::format::bad_records::{Decoding, OnBad, decode_with_policy};
-use highwater::format::declared::mark_inferred;
-use highwater::format::{Format, new_fields};
-use highwater::sql::{self, Text};
+use highwater::sql::Text;
+use highwater_broker::{Broker, Config};
+use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
+use highwater_format::declared::mark_inferred;
+use highwater_format::{Format, new_fields};
 use serde_json::json;
 use std::fs;
 use std::sync::Arc;
 
 /// The columns of the only table of `text`, and its watermark, as its declaration is written down.
 fn declared(text: &str) -> Result<String, String> {
-    let relations = sql::relations(Text { name: "p.sql", sql: text }, &Builtin::default());
+    let relations = highwater_sql::relations(Text { name: "p.sql", sql: text }, &Builtin::default());
     let declaration = relations.map_err(|error| error.to_string())?.remove(0).declaration.expect("it is a table");
     // what is written down declares the same
-    let again = sql::relations(Text { name: "p.sql", sql: &declaration }, &Builtin::default()).unwrap().remove(0);
+    let again =
+        highwater_sql::relations(Text { name: "p.sql", sql: &declaration }, &Builtin::default()).unwrap().remove(0);
     assert_eq!(again.declaration.as_ref(), Some(&declaration));
     let columns = declaration.split_once("(\n  ").unwrap().1.split_once("\n) WITH").unwrap().0;
     Ok(columns.replace("\n  ", " "))
@@ -172,7 +173,6 @@ fn topics_say_what_their_columns_are() {
     let avro = format!("'avro', 'avro.schema' = '{}'", json!({ "type": "record", "name": "r", "fields": fields }));
     let table = format!("CREATE TABLE t {};", options(&topic, &avro));
     assert!(declared(&table).unwrap().starts_with("a TIMESTAMP_LTZ(3), b TIMESTAMP(3)"));
-    assert!(declared(&format!("{table} SET 'schema_inference' = 'legacy';")).unwrap().starts_with("a TIMESTAMP(3)"));
 
     let proto = r#"syntax = "proto3"; import "google/protobuf/timestamp.proto"; import "google/protobuf/struct.proto";
         message Other { bool b = 1; }

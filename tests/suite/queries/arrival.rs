@@ -428,7 +428,6 @@ fn only_rows_whose_order_is_needed_carry_positions() {
                 .into(),
             EACH_SCAN[1].into(),
             newest("ts"),
-            format!("SET 'plan_revision' = '1'; {}", newest("seen")),
             "SET 'dialect' = 'flink'; SELECT sum(step) OVER (PARTITION BY id ORDER BY ts) FROM scans".into(),
         ] {
             assert_eq!(with_positions(&statements), [""; 0], "{statements}");

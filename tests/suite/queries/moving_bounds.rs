@@ -3,9 +3,10 @@
 use crate::support::pipeline::{for_seeds, plan};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::extensions::Extensions;
-use highwater::plan::{Action, JoinAlgorithm, JoinScope, Plan};
+use highwater::plan::Plan;
 use highwater::sql::{self, Text};
 use highwater::testing::{self, Options};
+use highwater_plan::{Action, JoinAlgorithm, JoinScope};
 use highwater_testkit::{depth, is_soak};
 use rand::prelude::*;
 use std::collections::BTreeMap;
@@ -293,8 +294,7 @@ fn only_views_that_no_insert_reads_follow_the_clock_without_the_setting() {
     );
     let without = plan(&with_tables(&statements), &Builtin::default());
     assert_eq!(following(&without), [("above", true), ("n", true), ("o", false), ("written", false)].into());
-    let (moving, on_arrival): (Vec<_>, Vec<_>) = without.warnings.iter().partition(|warning| warning.contains("0.3.0"));
-    assert!(moving.len() == 1 && moving[0].contains("rows enter and leave view 'n'"), "{moving:?}");
+    let on_arrival = &without.warnings;
     assert_eq!(on_arrival.len(), 3, "{on_arrival:?}");
     for (warning, subject) in on_arrival.iter().zip(["view 'shared'", "view 'written'", "the query of 'o'"]) {
         assert!(warning.starts_with(subject) && warning.contains("SET 'temporal_filters' = 'true'"), "{warning}");
@@ -308,20 +308,26 @@ fn only_views_that_no_insert_reads_follow_the_clock_without_the_setting() {
 }
 
 #[test]
-fn a_view_that_cannot_have_a_temporal_filter_runs_as_before() {
+fn a_view_that_cannot_have_its_temporal_filter_is_refused() {
+    for (query, reason) in [
+        (format!("SELECT max(r) AS r FROM (SELECT random() AS r FROM a WHERE {RECENT})"), "over updating rows"),
+        ("SELECT k FROM a JOIN b USING (k) WHERE a.ts < now()".to_owned(), "has to keep all rows"),
+    ] {
+        let text = with_tables(&format!("CREATE MATERIALIZED VIEW v AS {query}"));
+        let error = sql::plan(Text { name: "test", sql: &text }, &[], &Builtin::default()).err().unwrap();
+        assert!(error.to_string().contains(reason), "{error}");
+        assert!(error.advice().is_some_and(|advice| advice.contains("write PROCTIME()")), "{error:?}");
+    }
+
     let statements = format!(
         "CREATE MATERIALIZED VIEW bounded AS SELECT k FROM a WHERE {RECENT};
-         CREATE MATERIALIZED VIEW random AS SELECT max(r) AS r FROM (SELECT random() AS r FROM a WHERE {RECENT});
-         CREATE MATERIALIZED VIEW two AS SELECT count(*) AS n FROM a WHERE {RECENT} OR ts < now() - INTERVAL '1' DAY;
-         CREATE MATERIALIZED VIEW hours AS SELECT count(*) AS n FROM a WHERE k > extract(hour FROM now())"
+         CREATE MATERIALIZED VIEW hours AS SELECT count(*) AS n FROM a WHERE k > extract(hour FROM now());
+         CREATE MATERIALIZED VIEW random AS SELECT max(r) AS r FROM (SELECT random() AS r FROM a WHERE {})",
+        RECENT.replace("now()", "PROCTIME()")
     );
-    let plan = plan(&with_tables(&format!("SET 'temporal_filters' = 'false'; {statements}")), &Builtin::default());
-    assert_eq!(following(&plan), [("bounded", true), ("hours", false), ("random", false), ("two", false)].into());
-    assert_eq!(plan.warnings.len(), 3, "{:?}", plan.warnings);
-    assert!(plan.warnings[0].contains("random() cannot be called over updating rows"), "{:?}", plan.warnings);
-
-    let demanded = with_tables(&format!("SET 'temporal_filters' = 'true'; {statements}"));
-    assert!(sql::plan(Text { name: "test", sql: &demanded }, &[], &Builtin::default()).is_err());
+    let plan = plan(&with_tables(&statements), &Builtin::default());
+    assert_eq!(following(&plan), [("bounded", true), ("hours", false), ("random", false)].into());
+    assert!(plan.warnings.len() == 1 && plan.warnings[0].starts_with("view 'hours'"), "{:?}", plan.warnings);
 }
 
 #[test]

@@ -5,9 +5,10 @@ use crate::support::pipeline::windows;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::extensions::Extensions;
 use highwater::error::Result;
-use highwater::plan::{Choices, Plan, Rules};
-use highwater::sql::{self, Text};
+use highwater::plan::Plan;
+use highwater::sql::Text;
 use highwater::testing::{self, Options};
+use highwater_plan::{Choices, Rules};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cmp::Reverse;
@@ -242,7 +243,7 @@ fn plan(statement: &str, rules: Rules) -> Result<Plan> {
         topic("keyed"),
         Kind::Tumble(7).view()
     );
-    sql::plan_with(
+    highwater_sql::plan_with(
         Text { name: "p.sql", sql: &sql },
         &[],
         &Choices { rules, ..Choices::default() },
@@ -285,10 +286,11 @@ fn queries_that_release_0_3_accepted_wait_for_their_windows_if_they_must() {
     for (query, rules, waits) in [
         ("SELECT k, sum(n) FROM counts GROUP BY k", Rules::default(), false),
         ("SELECT k, sum(n) FROM counts GROUP BY k", Rules::OF_0_3, true),
-        ("SELECT * FROM counts ORDER BY n DESC LIMIT 3", Rules::default(), true),
+        ("SELECT * FROM counts ORDER BY n DESC LIMIT 3", Rules::OF_0_3, true),
     ] {
         let plan = plan(query, rules).unwrap();
         assert_eq!(plan.steps.iter().any(|step| step.updates_open_windows()), !waits, "{query}");
         assert_eq!(plan.warnings.iter().any(|warning| warning.contains("only closed windows")), waits, "{query}");
     }
+    assert!(plan("SELECT * FROM counts ORDER BY n DESC LIMIT 3", Rules::default()).is_err());
 }

@@ -1,6 +1,7 @@
 //! A setting has its effect, or is refused: each way to bound state against each kind of step, and the settings that change results.
 
-use crate::support::pipeline::{Shape, run_with};
+use crate::support::landing::Run;
+use crate::support::pipeline::plan_with;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -8,12 +9,15 @@ use highwater::batch::{Batch, WEIGHT};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::extensions::Extensions;
 use highwater::error::Result;
-use highwater::operator::{MultiInputOperator, Output};
-use highwater::plan::{Action, Plan, WhenAllIdle};
-use highwater::runtime::dataflow::operators::operator_of;
+use highwater::operator::Output;
+use highwater::plan::Plan;
 use highwater::sql::{self, Text};
 use highwater::testing::{self, Options};
 use highwater::time::Watermark;
+use highwater_operator::construction::operator_of;
+use highwater_plan::operator::MultiInputOperator;
+use highwater_plan::{Action, WhenAllIdle};
+use highwater_plan::{Choices, Revision, Rules};
 use rand::prelude::*;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -463,11 +467,10 @@ fn a_definition_that_is_refused_now_goes_on_with_its_state() {
         store.path().display()
     );
     assert!(plan(&text).is_err());
-    run_with(&format!("SET 'plan_revision' = '1'; {text}"), &Builtin::default(), Shape::Threads(1)).1.unwrap();
-    assert!(plan(&text).unwrap().settings.revision().is_first());
-    assert!(plan(&format!("SET 'plan_revision' = '2'; {text}")).is_err());
-    let second = [("plan_revision".to_owned(), "2".to_owned())];
-    assert!(sql::plan(Text { name: "p.sql", sql: &text }, &second, &Builtin::default()).is_err());
+    let first = Rules { revision: Revision::First, ..Rules::default() };
+    let old = plan_with(&text, &Choices { rules: first, ..Choices::default() }, &Builtin::default());
+    Run::start_planned(&text, old).finish();
+    assert_eq!(plan(&text).unwrap().choices.oldest(), first);
 }
 
 #[test]
@@ -533,25 +536,19 @@ fn every_setting_is_walked_or_changes_no_result() {
     let walked =
         ["state_ttl", "unbounded_state", "idle_timeout", "when_all_idle", "max_future", "dialect", "state_memory"];
     let of_epochs_and_resources = ["tick", "inflight_bytes", "inflight_epochs", "memory_limit", "pipeline.name"];
-    let of_checkpoints = [
-        "checkpoint_store",
-        "checkpoint_interval",
-        "checkpoint_retain",
-        "sink_backlog",
-        "view_retention",
-        "plan_revision",
-    ];
+    let of_checkpoints =
+        ["checkpoint_store", "checkpoint_interval", "checkpoint_retain", "sink_backlog", "view_retention"];
     let with_tests_of_their_own = [
         "expression_errors",
         "temporal_filters",
         "schema_inference",
         "inference_sample",
         "python.files",
-        "python.loading",
         "python.requirements",
     ];
     let known = [&walked[..], &of_epochs_and_resources, &of_checkpoints, &with_tests_of_their_own].concat();
-    let unknown: Vec<&str> = sql::SETTINGS.iter().map(|spec| spec.name).filter(|name| !known.contains(name)).collect();
+    let unknown: Vec<&str> =
+        highwater_sql::SETTINGS.iter().map(|spec| spec.name).filter(|name| !known.contains(name)).collect();
     assert_eq!(unknown, [""; 0]);
 }
 

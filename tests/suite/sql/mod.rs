@@ -1,6 +1,5 @@
 //! Definitions with their plans, results and error messages. `make quick` runs these.
 
-mod both_inferences;
 mod constants;
 mod decimals;
 mod function_kernels;
@@ -15,3 +14,4 @@ mod properties;
 mod relations;
 mod scenarios;
 pub mod slt;
+mod untyped_fields;

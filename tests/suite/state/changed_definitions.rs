@@ -1,10 +1,10 @@
 //! Pipelines that are stopped, and go on with their state under another definition.
 
 use crate::support::landing::{Run, net_rows};
-use crate::support::pipeline::{plan, sorted};
+use crate::support::pipeline::{plan, plan_with, sorted};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::plan::Revision;
+use highwater_plan::{Choices, Revision, Rules};
 use std::fs;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -143,13 +143,17 @@ fn frames_of_floats_are_retracted_as_they_were_emitted() {
         let query =
             format!("SELECT id, sum(CAST(s AS DOUBLE)) OVER (ORDER BY y ROWS BETWEEN 1 PRECEDING AND {end}) FROM t");
         let lines = "1,1e20,1\n2,1,2\n3,1,3\n4,1,5\n";
-        for (settings, revision) in [("SET 'plan_revision' = '1';", Revision::First), ("", Revision::Third)] {
-            let mut pipeline = Pipeline::new();
-            pipeline.start(&format!("{unbounded}{settings}"), FOLLOW, &query, lines).stop();
+        for revision in [Revision::First, Revision::Third] {
+            let mut pipeline = Pipeline { lines: lines.to_owned(), ..Pipeline::new() };
+            fs::write(pipeline.folder.path().join("t.csv"), lines).unwrap();
+            let text = format!("{unbounded}{}", pipeline.text(FOLLOW, &query));
+            let choices = Choices { rules: Rules { revision, ..Rules::default() }, ..Choices::default() };
+            let run = Run::start_planned(&text, plan_with(&text, &choices, &pipeline.connectors()));
+            run.wait_for_input(4);
+            run.stop();
             let is_exact = pipeline.rows().contains(&"4 2.0".to_owned());
             assert_eq!(is_exact, revision == Revision::Third, "{query}: {:?}", pipeline.rows());
-            let next = plan(&format!("{unbounded}{}", pipeline.text(FOLLOW, &query)), &pipeline.connectors());
-            assert_eq!(next.settings.revision() == Revision::Third, is_exact, "{query}");
+            assert_eq!(plan(&text, &pipeline.connectors()).choices.oldest().revision, revision, "{query}");
             pipeline.start(unbounded, FOLLOW, &query, "5,7,4\n").stop();
             assert_eq!(pipeline.rows().len(), 5, "{query}");
         }

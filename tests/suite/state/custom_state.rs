@@ -6,15 +6,16 @@ use crate::support::pipeline::{LIMIT, Row, Table, assert_same, expected, for_see
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater::batch::{Batch, batch_of};
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::manifest::Manifest;
 use highwater::connector::extensions::Extensions;
 use highwater::error::{Error, ErrorKind, Result};
 use highwater::operator::{CustomOperator, Operator, Output};
-use highwater::runtime::io_thread::Offload;
-use highwater::runtime::{Environment, Maintenance, Workers, start_with};
+use highwater::runtime::Workers;
 use highwater::state::{Delta, Table as Saved};
 use highwater::time::{Epoch, SystemClock, Watermark};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_runtime::process::io_thread::Offload;
+use highwater_runtime::{Environment, Maintenance, start_with};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,7 +118,6 @@ macro_rules! operator {
 }
 
 operator!(with_snapshot: delta() -> Delta = delta, restore(saved) -> () = restore, snapshot() -> Delta = snapshot);
-operator!(with_whole: delta() -> Delta = delta, restore(saved) -> () = restore, whole() -> Delta = snapshot);
 operator!(without_snapshot: delta() -> Delta = delta, restore(saved) -> () = restore);
 operator!(without_restore: delta() -> Delta = delta);
 operator!(without_delta: restore(saved) -> () = restore, snapshot() -> Delta = snapshot);
@@ -231,14 +231,12 @@ fn an_operator_without_a_snapshot_keeps_its_state_over_folds_and_restarts() {
 }
 
 #[test]
-fn a_snapshot_by_either_name_replaces_the_kept_deltas() {
+fn a_snapshot_replaces_the_kept_deltas() {
     for_seeds(1, |rng| {
-        for make in [with_snapshot, with_whole] {
-            let job = Job::new(rng, "PARTITION BY n");
-            job.crash(job.run(without_snapshot, &[0], 1), "(deltas) counts");
-            job.crash(job.run(make, &[0], 1), "counts");
-            job.finish(|| job.run(make, &[0], 2));
-        }
+        let job = Job::new(rng, "PARTITION BY n");
+        job.crash(job.run(without_snapshot, &[0], 1), "(deltas) counts");
+        job.crash(job.run(with_snapshot, &[0], 1), "counts");
+        job.finish(|| job.run(with_snapshot, &[0], 2));
     });
 }
 

@@ -8,6 +8,7 @@ mod clocks;
 mod custom_state;
 mod descriptors;
 mod emission;
+mod fallbacks;
 mod hangs;
 mod lazy_restore;
 mod migration;

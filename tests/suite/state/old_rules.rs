@@ -7,10 +7,12 @@ use highwater::builder;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::{Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::Result;
-use highwater::plan::{Action, Choices, Plan, Revision, Rules};
-use highwater::runtime::{Environment, StartOptions, Workers, start_with};
+use highwater::plan::Plan;
+use highwater::runtime::Workers;
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
+use highwater_plan::{Action, Choices, Revision, Rules};
+use highwater_runtime::{Environment, StartOptions, start_with};
 use serde_json::Value;
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -18,7 +20,7 @@ use std::fs;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-const FIRST: &str = "SET 'plan_revision' = '1';";
+const FIRST: Rules = Rules { revision: Revision::First, doubles: false, before_0_4: false };
 
 /// The first revision has no arrival order, and takes the least of the rows of an epoch.
 const NEWEST: &str =
@@ -31,11 +33,12 @@ const COUNT: &str = "SELECT k, CAST(count(*) AS STRING) FROM t GROUP BY k";
 struct Pipeline(TempDir);
 
 impl Pipeline {
-    /// A pipeline that has run `statements` by the first revision, and once more without that setting.
+    /// A pipeline that has run `statements` by the first revision, and has been resumed once.
     fn upgraded(statements: &str) -> Self {
         let pipeline = Pipeline(tempfile::tempdir().unwrap());
         fs::write(pipeline.0.path().join("t.csv"), "1,packed\n1,returned\n1,refunded\n").unwrap();
-        let run = Run::start(&pipeline.text(&format!("{FIRST} {statements}")), 1, None);
+        let text = pipeline.text(statements);
+        let run = Run::start_planned(&text, plan_by(FIRST, &text));
         run.wait_for_input(3);
         run.stop();
         pipeline.resume(statements, StartOptions::default());
@@ -90,7 +93,7 @@ fn old_queries(plan: &Plan) -> Vec<&str> {
 }
 
 #[test]
-fn an_added_query_gets_the_current_rules_and_the_advice_updates_the_old_one() {
+fn an_added_query_gets_the_current_rules() {
     let old = format!("CREATE VIEW v AS {NEWEST}; INSERT INTO a SELECT * FROM v; INSERT INTO b {COUNT};");
     let pipeline = Pipeline::upgraded(&old);
     let extended = format!("{old} INSERT INTO c SELECT * FROM v;");
@@ -99,11 +102,6 @@ fn an_added_query_gets_the_current_rules_and_the_advice_updates_the_old_one() {
 
     let warnings = pipeline.plan(&extended).warnings.concat();
     assert!(warnings.contains("the query of 'a' keeps plan revision 1"), "{warnings}");
-    assert!(warnings.contains("--set plan_revision=3 --allow-dropped-state"), "{warnings}");
-    let advised = StartOptions { drop_state: true, ..StartOptions::default() };
-    pipeline.resume(&format!("SET 'plan_revision' = '3'; {extended}"), advised);
-    assert_eq!(["a", "b", "c"].map(|table| pipeline.value(table)), ["refunded", "3", "refunded"]);
-    assert_eq!(pipeline.plan(&extended).warnings, [""; 0]);
 }
 
 #[test]
@@ -161,7 +159,7 @@ fn a_start_with_stored_choices_plans_once() {
             let counting = Counting::default();
             let plan = sql::plan(text, &[], &counting).unwrap();
             let at_start = counting.sources.take();
-            sql::plan_with(text, &[], &plan.choices, &counting).unwrap();
+            highwater_sql::plan_with(text, &[], &plan.choices, &counting).unwrap();
             assert_eq!(at_start, counting.sources.get(), "{old} {added}");
         }
     }
@@ -196,7 +194,16 @@ fn a_sink_that_is_added_to_a_graph_gets_the_current_rules() {
             .step("counts", "t", builder::aggregate([("n", "count(*)")]).by(["x"]))
             .sink("a", "counts", builder::Table::of("blackhole"))
     };
-    let old = graph().setting("plan_revision", "2").plan(&Builtin::default()).unwrap();
+    let yaml = format!(
+        "pipeline: {{name: p, checkpoint_store: '{}'}}
+sources: [{{name: t, connector: datagen, columns: {{x: DOUBLE}}, options: {{number-of-rows: 3}}}}]
+steps: [{{name: counts, from: t, op: aggregate, key: [x], aggregates: {{n: 'count(*)'}}}}]
+sinks: [{{name: a, from: counts, connector: blackhole}}]",
+        store.path().display()
+    );
+    let choices = Choices { rules: SECOND, ..Choices::default() };
+    let text = Text { name: "p.yaml", sql: &yaml };
+    let old = highwater_sql::graph::plan_with(text, &[], &choices, &Builtin::default()).unwrap();
     start_with(old, Workers::Threads(1), Environment::new(Arc::new(SystemClock::default()))).unwrap().wait().1.unwrap();
     let extended = graph().step("once", "t", builder::distinct()).sink("b", "once", builder::Table::of("blackhole"));
     assert_eq!(old_queries(&extended.plan(&Builtin::default()).unwrap()), ["a"]);
@@ -205,7 +212,7 @@ fn a_sink_that_is_added_to_a_graph_gets_the_current_rules() {
 const SECOND: Rules = Rules { revision: Revision::Second, doubles: false, before_0_4: false };
 
 fn plan_with(choices: &Choices, sql: &str) -> Plan {
-    sql::plan_with(Text { name: "p.sql", sql }, &[], choices, &Builtin::default()).unwrap()
+    highwater_sql::plan_with(Text { name: "p.sql", sql }, &[], choices, &Builtin::default()).unwrap()
 }
 
 fn plan_by(rules: Rules, sql: &str) -> Plan {
@@ -232,6 +239,25 @@ fn old_rules_infer_no_instants() {
     let text = format!("{table} SELECT at FROM t");
     assert!(!writes_an_instant(&plan_by(Rules::OF_0_3, &text)));
     assert!(writes_an_instant(&plan_by(Rules::default(), &text)));
+}
+
+#[test]
+fn revision_1_infers_the_types_that_its_state_has() {
+    let csv = "'format' = 'csv', 'csv.header' = 'true'";
+    for (format, files, expected) in [
+        (csv, &["zip,n\n02134,1\n"][..], "BIGINT, BIGINT"),
+        (csv, &["n\n1\n", "n\n2\n"], "STRING"),
+        ("'format' = 'json'", &["{\"id\":[18446744073709551615]}\n{\"a\":NaN}"], "ARRAY<DOUBLE>"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        for (number, text) in files.iter().enumerate() {
+            fs::write(folder.path().join(number.to_string()), text).unwrap();
+        }
+        let options = format!("'connector' = 'file', 'path' = '{}/', {format}", folder.path().display());
+        let plan = plan_by(FIRST, &format!("CREATE TABLE t WITH ({options}); SELECT * FROM t"));
+        let types = plan.steps[0].schema.fields().iter().map(|field| highwater_plan::type_name(field.data_type()));
+        assert_eq!(Vec::from_iter(types).join(", "), expected);
+    }
 }
 
 #[test]

@@ -3,12 +3,13 @@
 use crate::support::clock::SkippingClock;
 use crate::support::landing::{Run, net_rows, newest_manifest};
 use crate::support::pipeline::{LIMIT, plan};
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
-use highwater::plan::{Choices, Rules};
-use highwater::runtime::{Environment, Maintenance, StartOptions, Workers, start_with};
-use highwater::sql::{self, Text};
+use highwater::runtime::Workers;
+use highwater::sql::Text;
 use highwater::time::Clock;
+use highwater_checkpoint::store::Store;
+use highwater_plan::{Choices, Rules};
+use highwater_runtime::{Environment, Maintenance, StartOptions, start_with};
 use std::fs;
 use std::io::Write;
 use std::ops::Range;
@@ -77,7 +78,8 @@ fn wait_for_view(run: &Run, view: &str, expected: &str) {
 /// Runs `text` by `rules` until view `v` has the `expected` row.
 fn run_with_rules(world: &World, text: &str, rules: Rules, recompute: bool, expected: &str) {
     let choices = Choices { rules, ..Choices::default() };
-    let plan = sql::plan_with(Text { name: "test.sql", sql: text }, &[], &choices, &Builtin::default()).unwrap();
+    let plan =
+        highwater_sql::plan_with(Text { name: "test.sql", sql: text }, &[], &choices, &Builtin::default()).unwrap();
     let mut environment = world.environment();
     environment.start_options.recompute = recompute;
     let running = start_with(plan, Workers::Threads(1), environment).unwrap();
@@ -158,8 +160,7 @@ fn a_restored_view_keeps_its_meaning_until_it_is_recomputed() {
 
     // the flag --recompute also plans by the current rules
     run_with_rules(&world, &text, Rules::default(), true, "1");
-    let warnings = plan(&text, &Builtin::default()).warnings;
-    assert!(warnings.len() == 1 && warnings[0].contains("rows enter and leave view 'v'"), "{warnings:?}");
+    assert_eq!(plan(&text, &Builtin::default()).warnings, [""; 0]);
 }
 
 #[test]

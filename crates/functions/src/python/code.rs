@@ -2,6 +2,7 @@
 
 use highwater_core::bundle;
 use highwater_core::error::{Error, Result};
+use highwater_plan::RetiredSetting;
 use serde::Serialize;
 use std::path::Path;
 
@@ -14,25 +15,8 @@ pub struct Code {
     #[serde(skip)]
     pub source: Vec<u8>,
     kind: CodeKind,
-    /// None for [`Loading::Legacy`], and on a server for a version without a project.
+    /// None on a server, for a version without a project.
     folder: Option<String>,
-    /// True if a module of the project that hides an installed one is worth a warning.
-    warns_of_hiding: bool,
-}
-
-/// The files that a function sees beside its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loading {
-    /// Those of its project, whose modules precede installed ones.
-    Project,
-    /// As in 0.3.0: it imports only installed modules, and `__file__` is its path as the definition writes it.
-    Legacy,
-}
-
-impl From<&str> for Loading {
-    fn from(choice: &str) -> Self {
-        if choice.eq_ignore_ascii_case("legacy") { Loading::Legacy } else { Loading::Project }
-    }
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -67,15 +51,14 @@ impl Code {
         Code::new(CodeKind::Inline, format!("<{function}>"), source.into_bytes(), folder)
     }
 
-    /// Makes this the code of a function. A definition that has not `chosen` may have been written for 0.3.0.
+    /// Makes this the code of a function, which some stored definitions load without their project.
     #[must_use]
-    pub fn of_function(self, chosen: Option<Loading>) -> Code {
-        let folder = self.folder.filter(|_| chosen != Some(Loading::Legacy));
-        Code { folder, warns_of_hiding: chosen.is_none(), ..self }
+    pub fn of_function(self) -> Code {
+        if RetiredSetting::FunctionsWithoutProject.applies() { Code { folder: None, ..self } } else { self }
     }
 
     fn new(kind: CodeKind, file: String, source: Vec<u8>, folder: &Path) -> Code {
         let folder = bundle::project_folder(folder).map(|folder| folder.display().to_string());
-        Code { file, source, kind, folder, warns_of_hiding: false }
+        Code { file, source, kind, folder }
     }
 }

@@ -13,10 +13,11 @@
 //! | `Manifest::predates_lineages` | 0.2.0 | Keys that a database takes for equal may be staged in different shards, so these are published before the run begins. | none |
 //! | [`InferredColumns::after_0_4`](crate::InferredColumns::after_0_4) | 0.4.0 | `AT TIME ZONE 'UTC'` and then another zone convert an inferred instant twice. | `an_instant_that_release_0_4_inferred_is_converted_twice` |
 
-use crate::Settings;
+use highwater_core::bundle;
 use serde::{Deserialize, Serialize};
+use std::path::Path;
 
-/// A value of the setting `plan_revision`.
+/// A generation of the planning rules, as checkpoints record it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Revision {
     /// The rules of 0.1.0 and 0.2.0.
@@ -35,18 +36,6 @@ impl Revision {
     /// Its number, from 1.
     pub fn number(self) -> u32 {
         self as u32 + 1
-    }
-
-    /// True for [`Revision::First`].
-    pub fn is_first(self) -> bool {
-        self == Revision::First
-    }
-}
-
-impl Settings {
-    /// The oldest revision by which any query of the pipeline is planned.
-    pub fn revision(&self) -> Revision {
-        self.plan_revision.unwrap_or_default()
     }
 }
 
@@ -202,11 +191,45 @@ impl Rules {
     pub fn correct<T, E>(self, old: Old, value: T, pass: impl FnOnce(T) -> Result<T, E>) -> Result<T, E> {
         if self.has(old) { Ok(value) } else { pass(value) }
     }
+}
 
-    /// The rules that `settings` demand for all queries, if any, in a pipeline that has had these rules so far.
-    pub fn demanded_by(self, settings: &Settings) -> Option<Rules> {
-        // the third revision includes the rules of 0.3.0 and the current ones, so each query keeps its own
-        let revision = settings.plan_revision.filter(|revision| self.revision.min(*revision) != Revision::Third)?;
-        Some(if revision == self.revision { self } else { Rules { revision, ..Rules::default() } })
+/// An older meaning that 0.4.0 and 0.5.0 gave to a query or a column with the current rules, because they refused it
+/// otherwise or a retired setting asked for it. Only a start from a checkpoint finds one, in `src/legacy/fallbacks.rs`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fallback {
+    /// This materialized view has [`Old::NoTemporalFilters`].
+    ComparesOnArrival(String),
+    /// The queries that write this table have [`Old::ChangesOfClosedWindows`].
+    ClosedWindows(String),
+    /// This table's column has the type of [`Old::LossyInference`]. Checkpoints lack the columns of databases and lakes.
+    LossyType(String, String),
+    /// Planning replaces this by a [`Fallback::LossyType`] for each column to which it makes a difference.
+    AllLossyTypes,
+}
+
+/// A setting that no definition can give any more, but whose effect a server's stored definition keeps. The server
+/// removes it from the text, and puts a mark into the process's [`bundle`] instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RetiredSetting {
+    /// `'schema_inference' = 'legacy'`: tables without stored columns get [`Fallback::AllLossyTypes`].
+    LossyInference,
+    /// `'python.loading' = 'legacy'`: functions do not see the version's project, which it has for its Python tables
+    /// or its requirements.
+    FunctionsWithoutProject,
+}
+
+impl RetiredSetting {
+    /// The name of the empty file that is its mark.
+    pub fn mark(self) -> &'static str {
+        match self {
+            RetiredSetting::LossyInference => "<lossy inference>",
+            RetiredSetting::FunctionsWithoutProject => "<functions without project>",
+        }
+    }
+
+    /// True if this process plans a stored definition that had the setting.
+    pub fn applies(self) -> bool {
+        bundle::find(Path::new(self.mark())).is_some()
     }
 }

@@ -5,6 +5,7 @@ use super::process::Process;
 use crate::child::ChildEnvironment;
 use crate::cluster::record::{Definition, Deployment, FirstStart, Member, Name};
 use crate::cluster::state::{Attempt, Pipeline};
+use crate::definition::inspect::Draft;
 use crate::node::output::Output;
 use crate::node::{Notification, Server, cannot, program, settings};
 use crate::shared_views::Sharing;
@@ -39,17 +40,17 @@ impl Server {
         fs::create_dir_all(&notes).map_err(cannot(&notes))?;
         let file = self.local_definitions(name).join(open.version.to_string()).join(&definition.file);
         let bundle = self.local_definitions(name).join(format!("{}.files", open.version));
+        let draft = self.submitted(name, Some(open.version))?.1.migrated();
         // A primary of the same version may be reading its copy.
         let primary = pipeline.open().filter(|primary| primary.number < attempt && primary.version == open.version);
         if primary.is_none_or(|primary| primary.index_of(&self.me().node.name).is_none()) {
-            let text = self.with_log(|log| log.definition(name, open.version))?;
             file.parent()
                 .map_or(Ok(()), fs::create_dir_all)
-                .and_then(|()| fs::write(&file, text))
+                .and_then(|()| fs::write(&file, &draft.text))
                 .map_err(cannot(&file))?;
-            self.kept_files(&definition.named_files())?.write_to(&bundle, project).map_err(cannot(&bundle))?;
+            draft.files.write_to(&bundle, project).map_err(cannot(&bundle))?;
         }
-        let mut command = self.run_command(name, definition, open, &file)?;
+        let mut command = self.run_command(name, definition, &draft, open, &file)?;
         if open.members.is_empty() {
             let Deployment { workers, processes, .. } = open.deployment.unwrap_or(spec.deployment());
             command.args(["--workers", &workers.to_string(), "--processes", &processes.to_string()]);
@@ -82,7 +83,7 @@ impl Server {
             follower: open.follower,
             broker: broker.as_deref(),
             attempt: Some(&log::Attempt { cluster: self.state().cluster().to_owned(), number: attempt, over: false }),
-            folder: Some(&self.folder(name, definition, &definition.folder)?),
+            folder: Some(&draft.folder),
             bundle: Some(&bundle),
             admin_socket: Some(&self.admin_socket(name, attempt)),
             policy: Some(&self.places.policy),
@@ -103,11 +104,18 @@ impl Server {
         self.places.directory.join("definitions").join(name.as_str())
     }
 
-    /// `highwater run` with `file`, the local copy of the definition.
-    fn run_command(&self, name: &Name, definition: &Definition, open: &Attempt, file: &Path) -> Result<Command> {
+    /// `highwater run` with `file`, the local copy of the definition's `draft`.
+    fn run_command(
+        &self,
+        name: &Name,
+        definition: &Definition,
+        draft: &Draft,
+        open: &Attempt,
+        file: &Path,
+    ) -> Result<Command> {
         let mut command = program()?;
-        command.arg("run").arg(file).arg("--no-progress").args(settings(&definition.settings));
-        command.current_dir(self.folder(name, definition, &definition.directory)?);
+        command.arg("run").arg(file).arg("--no-progress").args(settings(&draft.settings));
+        command.current_dir(&draft.directory);
         // the last value wins: checkpoints go to the store that the server has validated and reads
         command.arg("--set").arg(format!("pipeline.name={}", definition.running_name(name)));
         command.arg("--set").arg(format!("checkpoint_store={}", definition.store));

@@ -1,5 +1,8 @@
 //! Records of the cluster's log: nodes and leaders, definitions and desired states of pipelines, and the attempts to run them.
 
+mod legacy;
+
+use self::legacy::StoredRecord;
 use crate::problem::Problem;
 use crate::restarts::Restarts;
 use highwater_checkpoint::store::Store;
@@ -88,42 +91,16 @@ impl fmt::Display for Name {
 
 /// A record of the cluster's log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(from = "StoredRecord", into = "StoredRecord")]
+#[serde(from = "StoredRecord")]
 pub struct Record {
     /// Time at which it was written, by the writer's clock.
     pub at: Micros,
     /// Name of the token with which a user asked for the event.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The event.
-    pub event: Event,
-}
-
-/// Releases before 0.4.0 cannot read a log with an unknown kind of event. So a handover is stored as a field of one that they
-/// ignore: a challenge to term 0, which no leader has. This hides no further kind, because 0.4.0 parses that field.
-#[derive(Serialize, Deserialize)]
-struct StoredRecord {
-    at: Micros,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    by: Option<String>,
     #[serde(flatten)]
-    event: Event,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    newer: Option<Event>,
-}
-
-impl From<Record> for StoredRecord {
-    fn from(Record { at, by, event }: Record) -> Self {
-        match event {
-            Event::Handover { .. } => StoredRecord { at, by, event: Event::Challenge { term: 0 }, newer: Some(event) },
-            _ => StoredRecord { at, by, event, newer: None },
-        }
-    }
-}
-
-impl From<StoredRecord> for Record {
-    fn from(StoredRecord { at, by, event, newer }: StoredRecord) -> Self {
-        Record { at, by, event: newer.unwrap_or(event) }
-    }
+    pub event: Event,
 }
 
 /// An event in the life of the cluster.
@@ -199,7 +176,7 @@ pub enum Event {
         first_start: Option<String>,
         /// True if those options apply, because no attempt with them has committed anything before.
         first: bool,
-        /// Its version and parallelism. Releases before 0.4.0 do not record them.
+        /// Its version and parallelism. Not every stored record has them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         deployment: Option<Deployment>,
         /// The follower whose processes it adopts.
@@ -340,7 +317,7 @@ pub struct Node {
     pub memory: Option<u64>,
     /// Version of the program.
     pub version: String,
-    /// First and last port that its pipelines may use for the mesh. None if its program cannot run a part of a pipeline.
+    /// First and last port that its pipelines may use for the mesh. Not every stored record has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_ports: Option<(u16, u16)>,
 }
@@ -406,6 +383,9 @@ pub struct Definition {
     pub file: String,
     /// Checksum of its text, in hex digits.
     pub blake3: String,
+    /// The version of the language in which its text, files and settings are written. See [`Definition::LANGUAGE`].
+    #[serde(default)]
+    pub language: u32,
     /// The folder of the file: the base for paths of functions and included definitions.
     pub folder: String,
     /// Working directory of the pipeline: the base for paths of its tables.
@@ -427,10 +407,10 @@ pub struct Definition {
     /// True if it has a project, and keeps results of Python functions in state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_python_results: bool,
-    /// The [digests](highwater_start::inheritance::sink_digests) of its exactly-once sinks. Empty before 0.5.0.
+    /// The [digests](highwater_start::inheritance::sink_digests) of its exactly-once sinks. Empty if they were not recorded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub sinks: BTreeSet<String>,
-    /// Its materialized views. None before 0.5.0.
+    /// Its materialized views. None if they were not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub views: Option<ViewShapes>,
     /// The views of other pipelines that it names, by their qualified names.
@@ -454,16 +434,8 @@ pub struct Definition {
 }
 
 impl Definition {
-    /// An entry of [`Definition::files`] without content. An older node would run the version without its project, and on whatever its
-    /// disk has. With this entry it fails, and reports the name as that of a missing file.
-    pub(crate) const NEEDS_PROJECT: &str = "the Python project, which needs Highwater 0.4.0 or later";
-
-    /// The checksums of the files that the definition names.
-    pub(crate) fn named_files(&self) -> BTreeMap<String, String> {
-        let mut files = self.files.clone();
-        files.remove(Self::NEEDS_PROJECT);
-        files
-    }
+    /// The language of new definitions. `definition/legacy.rs` migrates those of a lower one; without a record it is 0.
+    pub(crate) const LANGUAGE: u32 = 1;
 
     /// The name under which the pipeline that the server calls `name` runs, and has its checkpoints.
     pub fn running_name<'a>(&'a self, name: &'a Name) -> &'a Name {
@@ -475,7 +447,7 @@ impl Definition {
         Store::open(&self.store, self.running_name(name).as_str())
     }
 
-    /// True if both were submitted with the same content. Derived fields are ignored, as older programs did not record them.
+    /// True if both were submitted with the same content. Derived fields are ignored, because a stored version may lack them.
     pub fn is_same(&self, other: &Definition) -> bool {
         let Definition { node, portable, memory_limit, keeps_python_results, sinks, views, view_reads, .. } =
             other.clone();
@@ -483,6 +455,7 @@ impl Definition {
         let needs = |reads: &BTreeMap<String, ViewRead>| Vec::from_iter(reads.values().map(ViewRead::needed));
         needs(&self.view_reads) == needs(&view_reads)
             && Definition {
+                language: other.language,
                 node,
                 portable,
                 memory_limit,
@@ -817,15 +790,6 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn earlier_releases_read_a_handover_as_an_obsolete_challenge() {
-        let step = HandoverStep::Reached { follower: 7, phase: FollowerPhase::Ready };
-        let record = Record { at: 1, by: None, event: Event::Handover { pipeline: Name::new("p").unwrap(), step } };
-        let text = serde_json::to_string(&record).unwrap();
-        assert_eq!(serde_json::from_str::<Event>(&text).unwrap(), Event::Challenge { term: 0 });
-        assert_eq!(serde_json::from_str::<Record>(&text).unwrap(), record);
-    }
 
     #[test]
     fn names_are_path_safe_and_not_reserved() {

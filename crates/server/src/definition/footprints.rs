@@ -1,4 +1,4 @@
-//! Keeps the [`Footprint`] of each version beside the cluster's log, where nodes of earlier releases do not look.
+//! Keeps the [`Footprint`] of each version beside the cluster's log.
 //!
 //! A footprint follows from its version, so one that is missing or damaged is found again by planning.
 
@@ -11,7 +11,7 @@ impl Server {
     /// Stores the `footprint` of a `version` of pipeline `name`.
     pub(crate) fn keep_footprint(&self, name: &Name, version: u64, footprint: &Footprint) -> Result<()> {
         let text = serde_json::to_vec(footprint).map_err(|error| Error::internal(error.to_string()))?;
-        // An earlier release may have stored other bytes for the same version.
+        // Another node may have stored other bytes for the same version.
         self.cluster_store()?.create(&path(name, version), text.into()).map(drop)
     }
 
@@ -25,7 +25,8 @@ impl Server {
 
     /// Plans a `version` of pipeline `name` that has no stored footprint, and stores it.
     pub(crate) fn find_footprint(&self, name: &Name, version: u64) -> Result<Footprint> {
-        let footprint = self.inspect(&self.submitted(name, Some(version))?.1)?.footprint;
+        let (definition, draft) = self.submitted(name, Some(version))?;
+        let footprint = self.inspect_stored(name, &definition, draft)?.0.footprint;
         self.keep_footprint(name, version, &footprint)?;
         Ok(footprint)
     }

@@ -41,6 +41,8 @@ const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Clone)]
 pub(crate) struct Draft {
     pub text: String,
+    /// See [`Definition::language`]. A process gets the draft only once it is [migrated](Draft::migrated).
+    pub language: u32,
     /// Name of its file, without a folder.
     pub file: String,
     /// Base folder for paths of functions and included definitions.
@@ -161,11 +163,12 @@ impl Server {
         let (version, definition) = self.version_of(name, version)?;
         let draft = Draft {
             text: self.with_log(|log| log.definition(name, version))?,
+            language: definition.language,
             file: definition.file.clone(),
             folder: self.folder(name, &definition, &definition.folder)?,
             directory: self.folder(name, &definition, &definition.directory)?,
             settings: definition.settings.clone(),
-            files: self.kept_files(&definition.named_files())?,
+            files: self.kept_files(&definition.files)?,
             project: definition.project.clone(),
             upstream_views: definition.upstream_shapes(),
         };
@@ -187,6 +190,24 @@ impl Server {
     /// Plans `draft`.
     pub(crate) fn inspect(&self, draft: &Draft) -> Result<Inspection> {
         self.inspect_as(draft, PlanFormat::Text)
+    }
+
+    /// Plans `draft`, which is the stored `definition` of pipeline `name`. Also returns the draft that was accepted: a
+    /// stored one may be accepted only with the choices in the pipeline's checkpoint.
+    pub(crate) fn inspect_stored(
+        &self,
+        name: &Name,
+        definition: &Definition,
+        draft: Draft,
+    ) -> Result<(Inspection, Draft)> {
+        match self.inspect(&draft) {
+            Ok(found) => Ok((found, draft)),
+            Err(error) if error.kind() == ErrorKind::Unavailable => Err(error),
+            Err(_) => {
+                let placed = draft.placed(name, definition);
+                Ok((self.inspect(&placed)?, placed))
+            }
+        }
     }
 
     /// Plans `draft`, and has the plan explained in `format`.
@@ -249,6 +270,7 @@ impl Server {
 
     /// Runs `job` on `draft`, and returns the JSON that it prints, or its error.
     pub(super) fn ask_child<T: DeserializeOwned>(&self, draft: &Draft, job: &Job) -> Result<T> {
+        let draft = draft.clone().migrated();
         let given = draft.settings.iter().flat_map(|(name, value)| [name, value]);
         given.chain([&draft.file]).try_for_each(|text| expect_argument(text))?;
         let notes = private::temporary_folder().map_err(cannot_run)?;

@@ -1,10 +1,11 @@
 //! Definitions as clients send them, and the checks that turn them into drafts for planning.
 
-use super::files::SentFile;
+use super::files::{SentFile, checksums};
 use super::inspect::Draft;
-use crate::cluster::record::{Autoscale, FirstStart, Owner};
+use crate::cluster::record::{Autoscale, Definition, FirstStart, Name, Owner};
 use crate::node::Server;
 use crate::problem::Problem;
+use highwater_checkpoint::seal::checksum;
 use highwater_checkpoint::store::nonce;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::shared_views::ViewShapes;
@@ -274,6 +275,7 @@ impl Server {
         let files = self.received(&submission.files)?;
         Ok(Draft {
             text: text.clone(),
+            language: Definition::LANGUAGE,
             file: file.clone(),
             folder,
             directory,
@@ -284,6 +286,18 @@ impl Server {
         })
     }
 
+    /// The version of pipeline `name` whose text, files and settings `draft` repeats, as that of a rollback does.
+    pub(crate) fn repeated_version(&self, name: &Name, draft: &Draft) -> Option<Definition> {
+        let text = checksum(draft.text.as_bytes());
+        let files = checksums(&draft.files);
+        let is_repeated = |stored: &&Definition| {
+            (&stored.file, &stored.blake3, &stored.settings) == (&draft.file, &text, &draft.settings)
+                && (&stored.files, &stored.project) == (&files, &draft.project)
+        };
+        let state = self.state();
+        state.pipelines.get(name)?.versions.values().map(|version| &version.definition).rfind(is_repeated).cloned()
+    }
+
     pub(crate) fn draft_of(&self, request: CheckRequest) -> Result<Draft> {
         let CheckRequest { text, folder, directory, settings, files, project, kind, directory_optional } = request;
         let file = match kind {
@@ -292,7 +306,8 @@ impl Server {
         };
         let [directory, folder] = folders_on_server(directory, folder, directory_optional)?;
         let (files, upstream_views) = (self.received(&files)?, self.offered_views(&text, None));
-        Ok(Draft { text, file: file.to_owned(), folder, directory, settings, files, project, upstream_views })
+        let language = Definition::LANGUAGE;
+        Ok(Draft { text, language, file: file.to_owned(), folder, directory, settings, files, project, upstream_views })
     }
 
     /// Plans a definition as [`Server::submit`] does, and returns its errors.

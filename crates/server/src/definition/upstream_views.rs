@@ -18,7 +18,7 @@ impl Server {
                 continue;
             }
             let recorded = pipeline.desired_definition().and_then(|definition| definition.views.clone());
-            // An earlier release has not recorded them. Planning is costly, so only the pipelines that the text may name are planned.
+            // An old version may have no record of them. Planning is costly, so only the pipelines that the text may name are planned.
             let may_be_named = || text.contains(&format!("{}.", name.as_str().to_lowercase()));
             let views = recorded.or_else(|| may_be_named().then(|| self.planned_views(name).ok()).flatten());
             offered.extend(views.map(|views| (name.to_string(), views)));

@@ -3,12 +3,11 @@
 use crate::text::create_function::{Body, Language};
 use crate::text::dialect::DIALECT;
 use crate::text::place::Text;
-use crate::text::settings::{PYTHON_FILES, PYTHON_LOADING, PYTHON_REQUIREMENTS};
+use crate::text::settings::{PYTHON_FILES, PYTHON_REQUIREMENTS};
 use crate::text::{Kind, include, nesting, statements};
 use highwater_connector::formats::PROTOBUF_DESCRIPTOR;
 use highwater_core::bundle::{self, Recording};
 use highwater_format::protobuf::DeclaredMessage;
-use highwater_functions::python::Loading;
 use sqlparser::tokenizer::{Token, Tokenizer, Whitespace};
 use std::path::Path;
 
@@ -21,10 +20,6 @@ pub struct Outline {
     pub python_files: Vec<String>,
     /// Its inline Python, and an `import` for each module that it names.
     pub python_code: Vec<String>,
-    /// True if it has a function in Python.
-    pub has_python_functions: bool,
-    /// True if it has a source or a sink in Python.
-    pub has_python_tables: bool,
     wasm_files: Vec<String>,
 }
 
@@ -36,7 +31,6 @@ impl Outline {
             // tokens, because options also stand in hints and in ALTER TABLE
             let mut outline = Outline::of_options(options_in(&sql));
             for statement in statements::parse(Text { sql: &sql, ..text }) {
-                outline.has_python_functions |= matches!(&statement.kind, Kind::CreateFunction(function) if matches!(function.language, Language::Python));
                 match statement.kind {
                     Kind::Set { key, value } => outline.options.push((key.to_lowercase(), value.text)),
                     Kind::CreateFunction(function) => match (function.language, &function.body.0) {
@@ -63,7 +57,7 @@ impl Outline {
                 None => outline.python_code.push("import highwater_sql".to_owned()),
             }
         }
-        Outline { options, has_python_tables: has_python, ..outline }
+        Outline { options, ..outline }
     }
 
     /// The entries of the setting `python.files`.
@@ -75,11 +69,6 @@ impl Outline {
     /// The setting `python.requirements`.
     pub fn requirements(&self) -> Option<&str> {
         self.setting(PYTHON_REQUIREMENTS.name)
-    }
-
-    /// The setting `python.loading`.
-    pub fn loading(&self) -> Option<Loading> {
-        self.setting(PYTHON_LOADING.name).map(Loading::from)
     }
 
     fn setting(&self, wanted: &str) -> Option<&str> {

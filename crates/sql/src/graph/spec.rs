@@ -51,8 +51,6 @@ const SETTING_FIELDS: &[Field] = &[
     setting(17),
     setting(18),
     setting(19),
-    setting(20),
-    setting(21),
 ];
 
 /// Field for a setting of SQL, by its index. SQL calls the first one `pipeline.name`.

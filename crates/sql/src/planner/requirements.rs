@@ -5,7 +5,7 @@
 //!
 //! Some requirements depend on the operators that lowering chooses, such as the order of rows before a keyed sink. They cannot be met on
 //! the spot, because a position column in a source changes the steps of all its readers. Lowering reports them as [`Findings`], and is
-//! repeated. A requirement stays even if the steps that caused it are gone by then: the state in released checkpoints depends on that.
+//! repeated. A requirement stays even if the steps that caused it are gone by then: the state in stored checkpoints depends on that.
 
 mod properties;
 mod top_down;

@@ -46,7 +46,7 @@ pub fn plan_rows(
     let definition = definition.zip(expanded.as_deref()).map(|(text, sql)| Text { name: text.name, sql });
     let plan =
         |in_dialect| plan_in(session(text, rows, definition, in_dialect, connectors)?, text, rows, schema, connectors);
-    // earlier releases took only the default dialect here
+    // The rows of a test may also be written in the default dialect.
     plan(true).or_else(|error| plan(false).map_err(|_| error))
 }
 

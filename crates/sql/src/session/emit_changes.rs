@@ -1,7 +1,7 @@
 //! Applies `EMIT CHANGES` and Flink's early fire to statements.
 //!
-//! Up to 0.3.0 the clause was accepted for a query that waits for its windows, if a later step updates its results. Such a query has two
-//! plans. It keeps the one that waits if it has old rules, or if the other is refused.
+//! A restored query may have state in which the clause does not apply to its windows. Such a query has two plans, and
+//! keeps the one that waits for its windows unless that is refused.
 
 use super::Session;
 use crate::names::from::emit_changes::{Marking, mark_windows};
@@ -11,7 +11,7 @@ use datafusion_common::tree_node::Transformed;
 use datafusion_expr::logical_plan::LogicalPlan;
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Connectors, Old, Plan};
+use highwater_plan::{Connectors, Fallback, Old, Plan};
 use std::collections::BTreeSet;
 
 impl Session<'_> {
@@ -34,42 +34,31 @@ impl Session<'_> {
         connectors: &dyn Connectors,
     ) -> Result<Plan> {
         let mut queries = queries.to_vec();
-        let mut warnings = Vec::new();
-        let mut has_old_rules = false;
+        let mut has_fallback = false;
         for query in queries.iter_mut().filter(|query| failed.contains(&query.table.name)) {
-            let Some(fallback) = query.fallback.take() else { continue };
-            query.plan = fallback;
-            if self.prefers_closed_windows(query) {
-                has_old_rules = true;
-            } else {
-                warnings.push(closed_windows_warning(
-                    query,
-                    &format!("with open ones it is refused ({})", error.message()),
-                ));
+            if let Some(fallback) = query.fallback.take() {
+                query.plan = fallback;
+                has_fallback = true;
             }
         }
-        if warnings.is_empty() && !has_old_rules {
-            return Err(error);
-        }
-        // the error to report is that of the plan with open windows
-        let mut plan = self.steps(&queries, connectors).map_err(|second| if has_old_rules { second } else { error })?;
-        plan.warnings.extend(warnings);
-        Ok(plan)
+        if has_fallback { self.steps(&queries, connectors) } else { Err(error) }
     }
 
-    /// A warning for each of `queries` whose old rules keep `EMIT CHANGES` from its windows.
-    pub(super) fn warn_of_closed_windows(&self, queries: &[Query]) -> Vec<String> {
-        let waiting = queries.iter().filter(|query| query.fallback.is_some() && self.prefers_closed_windows(query));
-        waiting
-            .map(|query| closed_windows_warning(query, "it keeps the rules of an earlier release until --recompute"))
-            .collect()
+    /// True if the stored state of the queries that write `table` is that of closed windows.
+    pub(super) fn prefers_closed_windows(&self, table: &str) -> bool {
+        self.choices.of_query(table).has(Old::ChangesOfClosedWindows)
+            || self.choices.has_fallback(&Fallback::ClosedWindows(table.to_owned()))
     }
 
-    fn prefers_closed_windows(&self, query: &Query) -> bool {
-        self.choices.of_query(&query.table.name).has(Old::ChangesOfClosedWindows)
+    /// A warning if `query` waits for its windows although it has `EMIT CHANGES`.
+    pub(super) fn warn_of_closed_windows(&self, query: &Query) -> Option<String> {
+        query.fallback.as_ref()?;
+        let table = &query.table.name;
+        let reason = if self.choices.of_query(table).has(Old::ChangesOfClosedWindows) {
+            "its stored state has this meaning until --recompute"
+        } else {
+            "its stored state has this meaning. To keep it without the warning, remove the clause"
+        };
+        Some(format!("despite EMIT CHANGES, the query for '{table}' sees only closed windows: {reason}"))
     }
-}
-
-fn closed_windows_warning(query: &Query, reason: &str) -> String {
-    format!("despite EMIT CHANGES, the query for '{}' sees only closed windows: {reason}", query.table.name)
 }

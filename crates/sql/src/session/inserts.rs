@@ -86,13 +86,11 @@ impl Session<'_> {
             )
         };
         let marked = self.apply_emit(plan.clone(), emit)?;
-        let mut fallback = (marked.transformed && emit.is_some()).then(|| optimize(plan)).transpose()?;
-        let mut plan = optimize(marked.data)?;
-        if let Some(closed) =
-            fallback.as_mut().filter(|_| self.choices.of_query(&table.name).has(Old::ChangesOfClosedWindows))
-        {
-            std::mem::swap(&mut plan, closed);
-        }
+        let (plan, fallback) = if marked.transformed && emit.is_some() && self.prefers_closed_windows(&table.name) {
+            (optimize(plan)?, Some(optimize(marked.data)?))
+        } else {
+            (optimize(marked.data)?, None)
+        };
         let table = if insert.table.is_none() { with_coerced_types(&table, &plan) } else { table };
         if let Some((_, at)) = insert.ending.on_conflict.filter(|_| table.primary_key.is_empty()) {
             let error = Error::invalid(format!("ON CONFLICT needs a PRIMARY KEY, and table '{}' has none", table.name));

@@ -3,11 +3,10 @@
 use super::Session;
 use crate::text::create_function::{Body, CreateFunction};
 use crate::text::dialect::normal;
-use crate::text::settings::PYTHON_LOADING;
 use arrow::datatypes::{DataType, Field, Fields};
 use highwater_connector::{OptionSpec, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
-use highwater_functions::python::{Code, Kind, Loading, Pool, PythonFunction};
+use highwater_functions::python::{Code, Kind, Pool, PythonFunction};
 use highwater_plan::{Connectors, ExpressionErrors};
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +105,7 @@ impl Session<'_> {
             let message = format!("the code of {}() has more than {} MiB", function.name, CODE_BYTES_MAX >> 20);
             return Err(refuse(message, "let it read its data from a file"));
         }
-        Ok(code.of_function(self.given_setting(PYTHON_LOADING.name).map(Loading::from)))
+        Ok(code.of_function())
     }
 }
 

@@ -24,7 +24,7 @@ use highwater_connector::{self as connector, CONNECTOR, Changes, SinkInput};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Choices, Plan, Zone, generated_names};
+use highwater_plan::{Action, Choices, Fallback, Plan, Zone, generated_names};
 use sqlparser::tokenizer::Location;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -72,7 +72,7 @@ impl Session<'_> {
         });
         plan.warnings.extend(wrong_constants);
         plan.warnings.extend(self.shared_old_relations(queries));
-        plan.warnings.extend(self.warn_of_closed_windows(queries));
+        plan.warnings.extend(queries.iter().filter_map(|query| self.warn_of_closed_windows(query)));
         plan.warnings.extend(plan.ignored_retractions());
         plan.warnings.extend(plan.unbounded_histories());
         plan.warnings.extend(warn_of_reading_own_output(&plan));
@@ -465,7 +465,7 @@ impl<'a> Steps<'a> {
             let session = self.session;
             self.planner.rules = session.choices.of_relation(name);
             let start = session.catalog.views[*name].start;
-            let locate = |error, at| session.locate(error, at, start);
+            let locate = |error, at| session.locate(session.advise_of_clock(name, error), at, start);
             if self.reads_broken(plan) {
                 self.broken.insert((*name).to_owned());
             } else if let Err(error) = self.planner.read_view(name, plan, needed, *width, final_modes, &locate) {
@@ -480,7 +480,7 @@ impl<'a> Steps<'a> {
         for query in queries {
             self.planner.rules = self.session.choices.of_query(&query.table.name);
             let session = self.session;
-            let locate = |error, at| session.locate(error, at, query.at);
+            let locate = |error, at| session.locate(session.advise_of_clock(&query.table.name, error), at, query.at);
             let planned = match self.reads_broken(&query.plan) {
                 true => None,
                 false => self.planner.insert(query, &locate).map_err(|error| self.wrong.push(error)).ok(),
@@ -534,6 +534,7 @@ impl<'a> Steps<'a> {
         let unbounded = plan.sources().filter(|(_, step)| !step.source.bounded());
         let unbounded = unbounded.map(|(_, step)| table_of_source(&step.table).to_owned()).collect();
         plan.choices = Choices { unbounded, ..session.choices.clone() };
+        plan.choices.fallbacks.get_or_insert_default().remove(&Fallback::AllLossyTypes);
         plan.warnings.extend_from_slice(&session.warnings);
         if wrong.is_empty() {
             wrong.extend(session.unused_options(&mut plan.notes, read, written, connectors));

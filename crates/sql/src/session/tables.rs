@@ -356,25 +356,18 @@ impl Session<'_> {
         schema: &DFSchema,
         at: Location,
     ) -> Result<Expr> {
-        let types = &self.catalog.inferred_types;
-        let mut columns = [types.of_0_3.of_relation(table), types.kept.of_relation(table)];
-        if columns.iter().all(|others| others.is_empty()) {
+        let types = &self.catalog.inferred_types.kept;
+        let mut others = types.of_relation(table);
+        if others.is_empty() {
             return self.queries().value(value, schema, at);
         }
-        let rows = [&types.of_0_3.of_row(schema, &columns[0]), &types.kept.of_row(schema, &columns[1])];
-        let mut warnings = Vec::new();
+        let row = types.of_row(schema, &others);
         let value = self.queries().value_with(value, schema, at, &mut |bound| {
-            warnings = self.conflicts_in(&bound, schema, rows, at);
-            let bound = pass_untyped_as_text(keep_local_times(bound, rows[1])?.data, rows[1])?.data;
-            for (others, row) in columns.iter_mut().zip(rows) {
-                others.extend(row.difference(&bound).map(|(_, other)| (name.to_owned(), other)));
-            }
+            let bound = pass_untyped_as_text(keep_local_times(bound, &row)?.data, &row)?.data;
+            others.extend(row.difference(&bound).map(|(_, other)| (name.to_owned(), other)));
             Ok(bound)
         })?;
-        let [of_0_3, kept] = columns;
-        self.catalog.inferred_types.of_0_3.set(table, of_0_3);
-        self.catalog.inferred_types.kept.set(table, kept);
-        self.add_warnings(warnings);
+        self.catalog.inferred_types.kept.set(table, others);
         Ok(value)
     }
 

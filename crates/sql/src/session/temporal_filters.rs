@@ -13,42 +13,13 @@ use crate::text::dialect::normal;
 use crate::text::reads::relations_in;
 use crate::text::{CreateView, Kind, Statement};
 use datafusion_expr::logical_plan::LogicalPlan;
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::Error;
 use highwater_functions::volatile::has_expression;
-use highwater_plan::{Old, Rules};
+use highwater_plan::{Fallback, Old, Rules};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// One attempt at planning a pipeline whose views have temporal filters without the setting.
-#[derive(Default)]
-pub(crate) struct Attempt {
-    /// The materialized views that compare on arrival after all, each with the error that a temporal filter causes.
-    excluded: BTreeMap<String, String>,
-    /// The only view whose steps are planned, to find out whether it is the one that fails.
-    pub only: Option<String>,
-    /// The result: the materialized views that may have got temporal filters.
-    candidates: BTreeSet<String>,
-}
-
-/// Plans a pipeline with `plan`. Some steps cannot follow a temporal filter. A view with one of those ran in earlier releases, so it
-/// keeps their meaning instead of being refused.
-pub(crate) fn plan_with_fallback<T>(plan: &dyn Fn(&mut Attempt) -> Result<T>) -> Result<T> {
-    let mut first = Attempt::default();
-    let error = match plan(&mut first) {
-        Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Internal) => error,
-        planned => return planned,
-    };
-    let mut failing = BTreeMap::new();
-    for view in &first.candidates {
-        let alone = plan(&mut Attempt { only: Some(view.clone()), ..Attempt::default() });
-        failing.extend(alone.err().map(|error| (view.clone(), error.message().to_owned())));
-    }
-    let all = first.candidates.into_iter().map(|view| (view, error.message().to_owned())).collect();
-    let mut fallbacks = [failing, all].into_iter().filter(|excluded| !excluded.is_empty());
-    fallbacks.find_map(|excluded| plan(&mut Attempt { excluded, ..Attempt::default() }).ok()).ok_or(error)
-}
 
 /// The views of a pipeline that compare with the clock, themselves or in the views that they read.
 #[derive(Default)]
@@ -56,17 +27,17 @@ pub(crate) struct ClockViews {
     all: BTreeSet<String>,
     /// Those that have temporal filters without the setting.
     following: BTreeSet<String>,
-    /// The views that an [`Attempt`] excludes and the relations that these read, each with the error.
-    excluded: BTreeMap<String, String>,
+    /// The restored views with [`Fallback::ComparesOnArrival`], and the relations that these read.
+    restored: BTreeSet<String>,
     /// The views so far that have columns computed from `now()`, each with the positions of those.
     columns: BTreeMap<String, BTreeSet<usize>>,
 }
 
 impl Session<'_> {
     /// Finds the views among `statements` that have temporal filters without the setting.
-    pub fn find_clock_views(&mut self, statements: &[Statement], attempt: &mut Attempt) {
+    pub fn find_clock_views(&mut self, statements: &[Statement]) {
         let may_follow = !self.settings.temporal_filters && self.given_setting("temporal_filters") != Some("never");
-        let mut views = ClockViews { excluded: attempt.excluded.clone(), ..ClockViews::default() };
+        let mut views = ClockViews::default();
         let mut inserted = BTreeSet::new();
         // a statement reads only what is declared before it
         for statement in statements.iter().rev() {
@@ -75,8 +46,12 @@ impl Session<'_> {
                 Kind::CreateView(view) if inserted.contains(&normal(&view.name)) => {
                     inserted.extend(relations_in(&view.query))
                 }
-                Kind::CreateView(view) if let Some(error) = views.excluded.get(&normal(&view.name)).cloned() => {
-                    views.excluded.extend(relations_in(&view.query).into_iter().map(|name| (name, error.clone())));
+                Kind::CreateView(view) => {
+                    let name = normal(&view.name);
+                    let fallback = Fallback::ComparesOnArrival(name.clone());
+                    if views.restored.contains(&name) || self.choices.has_fallback(&fallback) {
+                        views.restored.extend(relations_in(&view.query).into_iter().chain([name]));
+                    }
                 }
                 _ => {}
             }
@@ -88,8 +63,7 @@ impl Session<'_> {
             }
             let name = normal(&view.name);
             views.all.insert(name.clone());
-            if may_follow && !inserted.contains(&name) && !views.excluded.contains_key(&name) {
-                attempt.candidates.extend(view.materialized.then(|| name.clone()));
+            if may_follow && !inserted.contains(&name) && !views.restored.contains(&name) {
                 views.following.insert(name);
             }
         }
@@ -127,15 +101,14 @@ impl Session<'_> {
         }
     }
 
-    /// Warns if the `plan` of the view `name` has a temporal filter that no setting asks for, because 0.3.0 had none.
-    pub(super) fn warn_of_temporal_filter(&mut self, name: &str, plan: &LogicalPlan, start: Location) {
-        if self.given_setting("temporal_filters").is_none() && has_expression(plan, has_temporal_filter) {
-            self.warnings.push(format!(
-                "{}: rows enter and leave view '{name}' as now() moves, and 0.3.0 compared each row once, on arrival. \
-                 SET 'temporal_filters' = 'never' for the result of 0.3.0, or 'false' to keep this one without the warning",
-                self.text.place(start)
-            ));
+    /// `error`, for which the steps of `relation` are refused, with a way out if that view follows the clock by default.
+    pub(super) fn advise_of_clock(&self, relation: &str, error: Error) -> Error {
+        if !self.clock_views.following.contains(relation) {
+            return error;
         }
+        let own = "if the view is to compare each row with the clock only on arrival, write PROCTIME() for now()";
+        let advice = error.advice().map_or(own.to_owned(), |first| format!("{first}; or {own}"));
+        error.help(advice)
     }
 
     /// The plan of `query` with its calls of the clock, if it may depend on `now()` and is valid.
@@ -186,20 +159,16 @@ impl Session<'_> {
         let advice = if !unsupported.is_empty() {
             "To follow the clock, SET 'temporal_filters' = 'all' and compare a value of one table's row directly with now() plus or \
              minus a constant. To keep this meaning without the warning, write PROCTIME()"
-                .to_owned()
         } else if self.catalog.rules.has(Old::NoTemporalFilters) {
-            "It keeps the meaning of an earlier release. To follow the clock, start with --recompute and without 'plan_revision', \
-             and for an INSERT also SET 'temporal_filters' = 'true'"
-                .to_owned()
+            "Its stored state has this meaning. To follow the clock, start with --recompute, and for an INSERT also \
+             SET 'temporal_filters' = 'true'"
         } else if !beyond_filters.is_empty() {
             "To follow the clock there, SET 'temporal_filters' = 'all'. To keep this meaning without the warning, write PROCTIME()"
-                .to_owned()
-        } else if let Some(error) = view.and_then(|view| self.clock_views.excluded.get(view)) {
-            format!("A temporal filter is not possible here, as SET 'temporal_filters' = 'true' would show: {error}")
+        } else if view.is_some_and(|view| self.clock_views.restored.contains(view)) {
+            "Its stored state has this meaning. To keep it without the warning, write PROCTIME()"
         } else {
             "To follow the clock in a query that an INSERT reads, SET 'temporal_filters' = 'true'. To keep this meaning without \
              the warning, write PROCTIME()"
-                .to_owned()
         };
         self.warnings.push(format!(
             "{subject} has a condition in {clauses} that depends on now() but is evaluated only when a row arrives: as time passes, \

@@ -69,11 +69,7 @@ impl Session<'_> {
         let keeps_values = shared
             && !self.catalog.rules.has(Old::RepeatedRandomCalls)
             && (has_random_values(&plan) || calls_external(&plan));
-        if view.materialized || shared {
-            self.warn_of_temporal_filter(&name, &plan, start);
-        }
         self.catalog.inferred_types.kept.add_view(&name, &plan);
-        self.catalog.inferred_types.of_0_3.add_view(&name, &plan);
         self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, keeps_values, start }));
         if self.has_fixed_join_order(&view.query) {
             self.views_with_fixed_join_order.insert(name.clone());

@@ -5,7 +5,7 @@ use super::{Kind, configuration, statements};
 use highwater_connector::{NamedOption, OptionSpec, OptionText, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
 use highwater_pgtext::Zone;
-use highwater_plan::{ExpressionErrors, Interval, Revision, Settings, Tick, WhenAllIdle};
+use highwater_plan::{ExpressionErrors, Interval, Settings, Tick, WhenAllIdle};
 use std::time::Duration;
 
 const NAME: OptionSpec = OptionSpec::both(
@@ -104,9 +104,9 @@ const TEMPORAL_FILTERS: OptionSpec = OptionSpec::both(
 );
 const SCHEMA_INFERENCE: OptionSpec = OptionSpec::both(
     "schema_inference",
-    Takes::Choice(&["auto", "lossless", "legacy"]),
+    Takes::Choice(&["auto", "lossless"]),
     Preset::Is("auto"),
-    "the types for tables that declare no columns; with `lossless` an untyped field is a `VARIANT` everywhere, and `legacy` infers no instants, maps and variants",
+    "the types for tables that declare no columns; with `lossless` an untyped field is a `VARIANT` everywhere",
 );
 const INFERENCE_SAMPLE: OptionSpec = OptionSpec::both(
     "inference_sample",
@@ -133,12 +133,6 @@ const DIALECT: OptionSpec = OptionSpec::both(
     Preset::Is("highwater"),
     "the SQL dialect, which decides how functions, casts and the order of NULLs behave where systems differ",
 );
-const PLAN_REVISION: OptionSpec = OptionSpec::both(
-    "plan_revision",
-    Takes::Choice(&["1", "2", "3"]),
-    Preset::None("the newest that fits the pipeline's state"),
-    "the revision of the rules by which all queries are planned; without it, only queries from earlier releases keep lower numbers",
-);
 
 /// Only `highwater submit` reads this.
 pub(crate) const PYTHON_FILES: OptionSpec = OptionSpec::both(
@@ -146,12 +140,6 @@ pub(crate) const PYTHON_FILES: OptionSpec = OptionSpec::both(
     Takes::Text,
     Preset::None("the folder of the definition"),
     "the files, folders and patterns that `submit` sends as the Python project, separated by commas",
-);
-pub(crate) const PYTHON_LOADING: OptionSpec = OptionSpec::both(
-    "python.loading",
-    Takes::Choice(&["project", "legacy"]),
-    Preset::None("`project`, with a warning where the two differ"),
-    "how functions are loaded; with `legacy`, as in 0.3.0, they import only installed packages and read their data from the disk",
 );
 pub(crate) const PYTHON_REQUIREMENTS: OptionSpec = OptionSpec::both(
     "python.requirements",
@@ -201,10 +189,8 @@ pub const SETTINGS: &[&OptionSpec] = &[
     &MEMORY_LIMIT,
     &STATE_MEMORY,
     &DIALECT,
-    &PLAN_REVISION,
     &TEMPORAL_FILTERS,
     &PYTHON_FILES,
-    &PYTHON_LOADING,
     &PYTHON_REQUIREMENTS,
     &SCHEMA_INFERENCE,
     &INFERENCE_SAMPLE,
@@ -290,13 +276,6 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(choice) = given.if_given(&DIALECT, Options::choice)? {
         *dialect = choice.into();
     }
-    if let Some(choice) = given.if_given(&PLAN_REVISION, Options::choice)? {
-        settings.plan_revision = Some(match choice {
-            "1" => Revision::First,
-            "2" => Revision::Second,
-            _ => Revision::Third,
-        });
-    }
     if let Some(text) = given.text_if_given(&NAME) {
         settings.name = name(text).map_err(|error| given.value_error(&NAME, error))?;
     }
@@ -338,8 +317,6 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(file) = given.text_if_given(&PYTHON_REQUIREMENTS) {
         settings.python_requirements = (!file.is_empty()).then(|| file.to_owned());
     }
-    // The session reads it where it declares a function.
-    given.if_given(&PYTHON_LOADING, Options::choice)?;
     if let Some(store) = given.text_if_given(&CHECKPOINT_STORE) {
         settings.checkpoint_store = (!store.is_empty()).then(|| store.to_owned());
     }
@@ -365,9 +342,8 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(allowed) = given.if_given(&UNBOUNDED_STATE, Options::flag)? {
         settings.unbounded_state = allowed;
     }
-    if let Some(rules) = given.if_given(&SCHEMA_INFERENCE, Options::choice)? {
-        settings.legacy_inference = rules == "legacy";
-    }
+    // The session reads it where it infers columns.
+    given.if_given(&SCHEMA_INFERENCE, Options::choice)?;
     if let Some(records) = given.if_given(&INFERENCE_SAMPLE, Options::whole)? {
         settings.inference_sample = Some(records);
     }
@@ -466,13 +442,11 @@ mod tests {
             unbounded_state: true,
             memory_limit: None,
             state_memory: None,
-            plan_revision: None,
             forget_after: None,
             trusts_sink_keys: false,
             fires_early: false,
             expression_errors: ExpressionErrors::Null,
             temporal_filters: true,
-            legacy_inference: true,
             inference_sample: None,
             python_requirements: None,
             sink_backlog: None,

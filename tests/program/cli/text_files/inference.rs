@@ -1,4 +1,4 @@
-//! Inferred types keep the values of JSON, and definitions that were written for the types of 0.3.0 keep working.
+//! Inferred types keep the values of JSON, and queries can compute with them.
 
 use super::{Files, JSON, assert_says, check_inferred};
 use std::fs;
@@ -32,37 +32,37 @@ fn values_are_rounded_only_for_queries_that_compute_with_them() {
 }
 
 #[test]
-fn queries_give_the_results_of_the_legacy_inference() {
+fn queries_compute_with_instants_maps_and_variants() {
     let files = Files::new(&[lines(4, |n| {
         let mixed = ["1", "\"1\"", "{\"a\":1}", "\"x\""][n];
         format!(r#"{{"at":"2026-03-01T10:0{n}:00+01:00","cart":{{"sku{n}":{n}}},"big":{{"SKU_{n}":1}},"v":{mixed}}}"#)
     })]);
     let watermark = "(WATERMARK FOR at AS at - INTERVAL '1' SECOND)";
-    for query in [
-        "SELECT cart.sku1 + 1 AS a, big.SKU_2 AS b, v LIKE '%1%' AS c, at > TIMESTAMP '2026-03-01 09:01:00' AS d FROM t",
-        "SELECT cart.* FROM t",
-        "SELECT count(DISTINCT v) AS n FROM t EMIT FINAL",
-        "SELECT minute(window_start) AS m, count(*) AS n FROM tumble(t, at, INTERVAL '2' MINUTE) GROUP BY window_start",
+    for (query, expected) in [
+        (
+            "SELECT cart.sku1 + 1 AS a, v LIKE '%1%' AS c, at > TIMESTAMP '2026-03-01 09:00:00' AS d FROM t WHERE minute(at) = 1",
+            r#"{"a":2,"c":true,"d":true}"#,
+        ),
+        (
+            "SELECT minute(window_start) AS m, count(*) AS n FROM tumble(t, at, INTERVAL '2' MINUTE) GROUP BY window_start",
+            r#"{"m":0,"n":2} {"m":2,"n":2}"#,
+        ),
     ] {
         let (rows, said) = files.query(watermark, JSON, query);
-        let (expected, _) = files.query(watermark, JSON, &format!("{query}; SET 'schema_inference' = 'legacy'"));
-        assert!(!rows.is_empty() && rows == expected, "{query}: {rows} {expected} {said}");
+        assert_eq!(rows, expected, "{query}: {said}");
     }
-    let (_, said) = files.query("", JSON, "SELECT cart.*, at, v FROM t");
-    assert_says(&said, &[" t.cart: inferred as by 'schema_inference' = 'legacy'"]);
-    assert!(!said.contains("t.at") && !said.contains("t.big"), "{said}");
+    assert_says(&files.query("", JSON, "SELECT cart.* FROM t").1, &["error", "cart"]);
 }
 
 #[test]
 #[cfg(feature = "delta")]
 fn an_existing_target_keeps_its_types() {
-    let files = Files::new(&[r#"{"at":"2026-03-01T10:00:00Z","m":{"1":2},"r":{"v":{},"at":"2026-03-01T10:00:00Z"}}"#]);
+    let files = Files::new(&[r#"{"at":"2026-03-01T10:00:00Z","r":{"v":{},"at":"2026-03-01T10:00:00Z"}}"#]);
     let target = "CREATE TABLE o WITH ('connector' = 'delta', 'path' = 'o')";
-    let types = ["legacy", "lossless"].map(|rules| {
-        let copy = format!("SET 'schema_inference' = '{rules}'; {target} AS SELECT * FROM t;");
-        let (_, said) = files.call(&["run", "--workers", "1"], "", JSON, &copy);
+    let types = ["(at TIMESTAMP(3), r ROW<v STRING, at TIMESTAMP(3)>)", ""].map(|columns| {
+        let (_, said) = files.call(&["run", "--workers", "1"], columns, JSON, &format!("{target} AS SELECT * FROM t;"));
         assert!(!said.contains("error"), "{said}");
-        files.call(&["tables", "--format", "sql"], "", JSON, target).0
+        files.call(&["show", "tables", "--format", "sql"], "", JSON, target).0
     });
     assert!(types[0].contains("r ROW<v STRING, at TIMESTAMP("), "{}", types[0]);
     assert_eq!(types[0], types[1]);
@@ -167,7 +167,7 @@ fn converting_an_inferred_instant_from_utc_gives_its_local_time() {
             &format!("SELECT extract(day FROM x) AS d, hour(x) AS h FROM (SELECT {time}) EMIT FINAL"),
         );
         assert_eq!(rows, r#"{"d":2,"h":0}"#, "{time}: {said}");
-        assert_says(&said, &["p.sql:1:", "as in 0.3.0", "'lossless'"]);
+        assert_says(&said, &[]);
     }
 
     let hour = |time: &str, rules: &str| {
@@ -180,20 +180,21 @@ fn converting_an_inferred_instant_from_utc_gives_its_local_time() {
 }
 
 #[test]
-fn a_text_with_another_meaning_in_0_3_has_a_warning_until_the_setting_chooses_one() {
-    let files = Files::new(&[r#"{"at":"2026-03-01T10:00:00Z"}"#]);
-    for (value, warning) in [
-        ("hour(at AT TIME ZONE 'Asia/Tokyo')", "took its time in UTC for a local one"),
-        ("md5(CAST(at AS STRING))", "the text of \"at\" differs"),
-        ("at", "wrote \"x\" with other types"),
-    ] {
-        let query = format!("SELECT {value} AS x FROM t");
-        let (rows, said) = files.query("", JSON, &query);
-        assert_says(&said, &["p.sql:1:", warning, "or 'legacy' for that of 0.3.0"]);
-        assert_ne!(files.query("", JSON, &format!("{query}; SET 'schema_inference' = 'legacy'")).0, rows);
-        assert_eq!(files.query("", JSON, &format!("{query}; SET 'schema_inference' = 'auto'")), (rows, String::new()));
+fn two_untyped_fields_are_joined_as_json_with_a_warning() {
+    let query = |value: &str| {
+        untyped_fields().query("", JSON, &format!("SELECT {value} AS x FROM t WHERE id = 2; {SMALL_SAMPLE}"))
+    };
+    assert_says(&query("coupon || r.note").1, &["p.sql:1:", "|| joins two fields as JSON values"]);
+    assert_eq!(query("CAST(coupon AS STRING) || r.note"), (r#"{"x":"SPRINGx"}"#.to_owned(), String::new()));
+}
+
+#[test]
+fn retired_settings_get_the_ordinary_error() {
+    for setting in ["'plan_revision' = '3'", "'python.loading' = 'project'", "'schema_inference' = 'legacy'"] {
+        let (rows, said) = Files::new(&[r#"{"n":1}"#]).query("", JSON, &format!("SELECT * FROM t; SET {setting}"));
+        assert_eq!(rows, "");
+        assert_says(&said, &["error", setting.split(' ').next().unwrap()]);
     }
-    assert_eq!(files.query("", JSON, "SELECT hour(at) AS h FROM t"), (r#"{"h":10}"#.to_owned(), String::new()));
 }
 
 #[test]
@@ -209,20 +210,20 @@ fn a_restart_keeps_the_inferred_columns() {
     let files = Files::new(&[r#"{"k":"a","n":1,"at":"2026-03-01T10:00:00Z","m":{"1":[{}]}}"#]);
     let call = |command: &str, query: &str| {
         let statements = format!("SET 'checkpoint_store' = 'state'; {query};");
-        let (printed, said) = files.call(&[command], "", JSON, &statements);
+        let (printed, said) = files.call(&Vec::from_iter(command.split(' ')), "", JSON, &statements);
         assert!(!said.contains("error"), "{said}");
         printed
     };
     let query = "SELECT k, sum(n + 1) AS total FROM t GROUP BY k; SELECT * FROM t";
-    let plan = call("explain", query);
+    let plan = call("show plan", query);
     call("run", query);
     let file = files.0.path().join("in/0");
     fs::write(&file, r#"{"k":1,"n":1.5,"extra":true,"other":1}"#).unwrap();
-    assert_eq!(call("explain", query), plan);
-    let edited = call("explain", &format!("{query} WHERE extra"));
+    assert_eq!(call("show plan", query), plan);
+    let edited = call("show plan", &format!("{query} WHERE extra"));
     assert!(edited.contains("extra") && !edited.contains("other") && !edited.contains("DOUBLE"), "{edited}");
     fs::write(&file, "").unwrap();
-    assert_eq!(call("explain", query), plan);
+    assert_eq!(call("show plan", query), plan);
 }
 
 #[test]
@@ -256,17 +257,10 @@ fn records_past_the_limits_are_refused() {
 }
 
 #[test]
-#[cfg(feature = "delta")]
-fn directories_give_partition_columns_unless_a_target_exists_without_them() {
+fn directories_give_partition_columns() {
     let files = Files::new(&[r#"{"n":1}"#]);
-    let copy = "CREATE TABLE o WITH ('connector' = 'delta', 'path' = 'o') AS SELECT * FROM t;";
-    assert_eq!(files.call(&["run", "--log", "warn"], "", JSON, copy).1, "");
     let folder = files.0.path().join("in");
     fs::create_dir(folder.join("country=DE")).unwrap();
     fs::rename(folder.join("0"), folder.join("country=DE/0")).unwrap();
     assert_eq!(files.query("", JSON, "SELECT * FROM t").0, r#"{"n":1,"country":"DE"}"#);
-
-    let (_, said) = files.call(&["run", "--log", "warn"], "", JSON, copy);
-    assert_says(&said, &["not all columns are inferred", "exists without such a column \"country\""]);
-    assert!(!said.contains("error"), "{said}");
 }

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import importlib
 import linecache
-import logging
 import os
 import re
 import sys
@@ -29,13 +28,9 @@ WRAPPERS: set[str] = set()
 class ProjectFinder(Loader):
     """Puts the project after the standard library, but before PYTHONPATH and installed packages, which may have an older copy of it.
 
-    It also provides the modules that older pickles name: 0.3.0 numbered files in the order of loading, and the files of a version
-    without a project have substitute names.
+    It also provides the modules that stored pickles name: the oldest ones number files in the order of loading, and the files of a
+    version without a project have substitute names.
     """
-
-    def __init__(self) -> None:
-        self.warns_of_hiding = False
-        self.checked: set[str] = set()
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if re.fullmatch(r"highwater_(function|code)_\w+", name):
@@ -44,35 +39,10 @@ class ProjectFinder(Loader):
             return None
         found = PathFinder.find_spec(name, FOLDERS)
         # A folder without __init__.py may hold mere data, so it is found last, through sys.path.
-        if not (found and found.origin):
-            return None
-        if self.warns_of_hiding and name not in self.checked:
-            self.checked.add(name)
-            warn_of_hiding(name, found.origin)
-        return found
+        return found if found and found.origin else None
 
     def exec_module(self, module: ModuleType) -> None:
         vars(module)["__getattr__"] = find_pickled
-
-
-FINDER = ProjectFinder()
-
-
-def warn_of_hiding(name: str, origin: str) -> None:
-    """Warns if the project's module at `origin` takes the place of an installed one, which 0.3.0 would have imported."""
-    # The other finders include those of editable installs. The project's folders are at the end of sys.path.
-    others = (finder.find_spec(name, None) for finder in sys.meta_path if finder is not FINDER and hasattr(finder, "find_spec"))
-    installed = next((spec.origin for spec in others if spec and spec.origin and not is_same_file(spec.origin, origin)), None)
-    if installed:
-        logging.getLogger(name).warning(
-            "%s hides the installed module %s; SET 'python.loading' = 'legacy' imports that one as 0.3.0 did, and 'project' ends this warning",
-            origin,
-            installed,
-        )
-
-
-def is_same_file(one: str, other: str) -> bool:
-    return os.path.realpath(one) == os.path.realpath(other)
 
 
 def find_pickled(name: str) -> Any:
@@ -92,7 +62,6 @@ def module_of(code: dict[str, Any], source: bytes) -> ModuleType:
         has_project = code["folder"] is not None and b"__highwater_builders__" not in source
         folder = Path(code["folder"]).resolve() if has_project else None
         if folder:
-            FINDER.warns_of_hiding = code["warns_of_hiding"]
             add_folder(folder)
         if code["kind"] == "module":
             module = importlib.import_module(file)
@@ -172,9 +141,6 @@ def compile_imports(path: Path, source: bytes | None, seen: set[Path]) -> None:
         level = getattr(node, "level", 0)
         for alias in node.names:
             parts = f"{getattr(node, 'module', None) or ''}.{alias.name}".strip(".").split(".")
-            if not level and parts[0] not in sys.modules:
-                # A hidden package is then reported before the first row, too.
-                FINDER.find_spec(parts[0], None)
             folders = [] if parts[0] in sys.stdlib_module_names else list(map(Path, FOLDERS))
             for folder in path.parents[level - 1 : level] if level else folders:
                 for part in parts:
@@ -192,4 +158,4 @@ def load_advice(error: BaseException) -> str:
     return "correct its code"
 
 
-sys.meta_path.insert(0, FINDER)
+sys.meta_path.insert(0, ProjectFinder())

@@ -1,6 +1,6 @@
 //! Links the files that a project lacks into its copy, from the node's own disk.
 //!
-//! In 0.3.0, `__file__` led to that disk. Code of that time opens files beside itself that are never sent, such as an ignored model or a `.env`.
+//! Code may open files beside itself that are never sent, such as an ignored model or a `.env`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;

@@ -226,7 +226,7 @@ impl Hints<'_> {
             let name = name.to_string();
             let _ = parser.consume_token(&Token::Comma);
             if name.eq_ignore_ascii_case(LOOKUP) {
-                // only a warning, because released versions accept any such hint
+                // It is only a warning, because the query is right without the hint.
                 if let Err(reason) = lookup_hint::apply(&Vec::from_iter(list.args.iter().filter_map(pair)), select) {
                     self.warnings.push(format!("the hint {LOOKUP} in line {} retries nothing: {reason}", start.line));
                 }

@@ -1,7 +1,8 @@
 //! Derives the types that the columns of a query would have if some columns of its tables had other types.
 //!
-//! Releases have inferred different types for the same data. The planner binds a query once, with today's types, and follows the others
-//! through the bound plan to learn where they matter: at an output, or under `AT TIME ZONE`.
+//! An untyped field is a VARIANT that mostly acts as a STRING, and an inferred instant acts as a TIMESTAMP under two
+//! `AT TIME ZONE`. The planner binds a query once, and follows these other types through the bound plan to learn where
+//! they matter.
 
 use super::postgres::string_of;
 use crate::text::configuration::is_utc;
@@ -23,10 +24,8 @@ pub(crate) type ColumnTypes = BTreeMap<String, DataType>;
 /// The other types that inferred columns have.
 #[derive(Clone, Default)]
 pub(crate) struct InferredTypes {
-    /// The types of 0.3.0 that still have an effect: STRING for an untyped field, and TIMESTAMP for an instant under two `AT TIME ZONE`.
+    /// STRING for an untyped field, and TIMESTAMP for an instant under two `AT TIME ZONE`.
     pub kept: OtherTypes,
-    /// All types of 0.3.0, for warnings.
-    pub of_0_3: OtherTypes,
     /// In a query of materialized views: VARIANT for the untyped fields, which the views hold as STRING.
     pub served: OtherTypes,
 }
@@ -225,17 +224,12 @@ fn may_differ(data_type: &DataType) -> bool {
     data_type.is_nested() || matches!(data_type, DataType::Timestamp(..) | DataType::Utf8)
 }
 
-/// True for two types that releases have inferred for the same values.
-pub(crate) fn are_alternatives(own: &DataType, other: &DataType) -> bool {
+/// True if a value can have the type `own` and act as `other`.
+fn are_alternatives(own: &DataType, other: &DataType) -> bool {
     match (own, other) {
-        (DataType::Map(..), DataType::Struct(_)) => true,
-        _ => differ_in_zone(own, other) || is_text_for_variant(own, other) || is_text_for_variant(other, own),
+        (DataType::Timestamp(_, own), DataType::Timestamp(_, other)) => own.is_some() != other.is_some(),
+        _ => is_text_for_variant(own, other) || is_text_for_variant(other, own),
     }
-}
-
-/// True for an instant and a TIMESTAMP, in either order.
-pub(crate) fn differ_in_zone(one: &DataType, other: &DataType) -> bool {
-    matches!((one, other), (DataType::Timestamp(_, one), DataType::Timestamp(_, other)) if one.is_some() != other.is_some())
 }
 
 fn is_text_for_variant(own: &DataType, other: &DataType) -> bool {

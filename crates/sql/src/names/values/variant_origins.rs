@@ -1,6 +1,4 @@
-//! Traces a VARIANT to its origin, because definitions from before it was a column type keep their meaning.
-//!
-//! They had variants from `parse_json` alone, and a STRING for each column that is now inferred as a VARIANT.
+//! Traces a VARIANT to its origin, which decides its text and how it is compared.
 
 use crate::names::tables::{ColumnDef, TableRead, ViewRead};
 use datafusion_common::Column;

@@ -182,7 +182,7 @@ fn is_json(text: &str) -> bool {
 }
 
 /// True for the result of `->` or `#>`, beside which a literal such as `'null'` is JSON, as in PostgreSQL. Beside a column it stays a text,
-/// because an inferred VARIANT may have been a STRING in an earlier release.
+/// because an inferred VARIANT may stand for a STRING.
 fn is_extracted(value: &Expr) -> bool {
     matches!(value, Expr::ScalarFunction(call) if matches!(call.name(), "json_get" | "json_get_path"))
 }

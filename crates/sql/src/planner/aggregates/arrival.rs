@@ -110,7 +110,7 @@ impl Planner<'_> {
         let earlier_scans = self.query.ordered_scans.len();
         let stream = self.lower(&aggregate.input, emit_final);
         if stream.is_err() && self.needs_order(aggregate) {
-            // The next pass may succeed. In released checkpoints these scans then have positions, even on the unique side of a join.
+            // The next pass may succeed. In stored checkpoints these scans then have positions, even on the unique side of a join.
             for name in self.query.ordered_scans.split_off(earlier_scans) {
                 self.require(Requirement::OrderedScan(name, Carry::All));
             }

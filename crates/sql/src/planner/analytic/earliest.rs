@@ -91,8 +91,8 @@ impl Planner<'_> {
         Ok(Stream { retention: None, ..first })
     }
 
-    /// Warns if `what` keeps all rows of step `id`, and they come from a deduplication whose keys expire. It is no error, for
-    /// compatibility with released versions.
+    /// Warns if `what` keeps all rows of step `id`, and they come from a deduplication whose keys expire. It is no
+    /// error, because the results are right.
     pub(in crate::planner) fn warn_of_repeated_keys(&mut self, id: StepId, what: &str) {
         let mut before = upstream(&self.steps, id, stateless_inputs).map(|id| &self.steps[id]);
         if let Some(step) = before.find(|step| matches!(&step.action, Action::Earliest(spec) if spec.ttl.is_some())) {

@@ -101,7 +101,7 @@ impl Planner<'_> {
                     let order = if keeps_arrival { [order, stream.by_position(false)].concat() } else { order };
                     return self.over_time(stream, name, (keys, order, compiled), past, &fields);
                 }
-                // results are computed again after a restore, and must be those that an earlier release has emitted
+                // results are computed again after a restore, and must be those that were emitted
                 let is_earlier = self.rules.has(Old::InexactFrames);
                 let as_emitted = |call: OverCall| {
                     if is_earlier && call.is_inexact() { call.with_incremental(None) } else { call }

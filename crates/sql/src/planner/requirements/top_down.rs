@@ -148,7 +148,7 @@ impl TopDown<'_, '_> {
         let outer = std::mem::replace(&mut self.planner.query.context, inner);
         self.push_down(&aggregate.input, inner.carry);
         if self.planner.needs_order(aggregate) {
-            // Lifting filters replaces a shared view by a copy. In released checkpoints the view has positions all the same.
+            // Lifting filters replaces a shared view by a copy. In stored checkpoints the view has positions all the same.
             self.follows_written_joins = true;
             self.push_down(&aggregate.input, inner.carry);
             self.follows_written_joins = false;

@@ -1,4 +1,4 @@
-//! Gives calls over inferred columns the meaning that they had with the types of an earlier release.
+//! Gives calls over inferred columns the meaning that they have with the columns' [other types](InferredTypes).
 
 use super::postgres::map_roots;
 use crate::names::values::other_types::{InferredTypes, OtherTypes, Row, local_conversion, with_texts};
@@ -63,7 +63,7 @@ fn rewrite_with(
     Ok(rewritten?.data)
 }
 
-/// Makes `t AT TIME ZONE 'UTC' AT TIME ZONE zone` the local time of an inferred instant `t`, as it was when `t` was a TIMESTAMP.
+/// Makes `t AT TIME ZONE 'UTC' AT TIME ZONE zone` the local time of an inferred instant `t`, as if `t` were a TIMESTAMP.
 ///
 /// The first conversion is undone instead of removed, because it may be in another view.
 pub(crate) fn keep_local_times(value: Expr, row: &Row) -> Result<Transformed<Expr>> {
@@ -102,7 +102,7 @@ pub(crate) fn pass_untyped_as_text(value: Expr, row: &Row) -> Result<Transformed
         };
         match row.own_type(&part).filter(has_variant) {
             None if takes_texts => part.map_children(as_text),
-            // Another result type would not fit the calls around this one, so inference has to fall back.
+            // Another result type would not fit the calls around this one, so the field has to be read as a STRING.
             Some(result) if compares_variants(&part, &result) && row.difference(&part).is_some() => {
                 plan_err!("an untyped field cannot be the key of a MAP, or be searched for in an array")
             }

@@ -1,7 +1,7 @@
 //! Refuses the comparisons of variants whose results would surprise.
 //!
-//! A VARIANT is held as text, in whose order 10 comes before 9. An inferred one used to be a STRING, in which `1` equals `"1"`; the
-//! refusal makes inference fall back to that type.
+//! A VARIANT is held as text, in whose order 10 comes before 9. An inferred one may be meant as a STRING, in which `1`
+//! equals `"1"`. After the refusal, inference reads an untyped field as that type.
 
 use crate::names::values::variant_origins::{InferredTables, Origin, Origins};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
@@ -88,7 +88,7 @@ impl<'a> Keys<'a> {
             Expr::Between(range) => self.ordered.push(&range.expr),
             Expr::InSubquery(search) => self.equated.push(&search.expr),
             Expr::GroupingSet(sets) => self.equated.extend(sets.distinct_expr()),
-            // `||` of two such columns used to join their texts
+            // `||` of two such columns may be meant to join their texts.
             Expr::ScalarFunction(call)
                 if call.name() == "json_concat" && call.args.iter().all(|side| side.try_as_col().is_some()) =>
             {

@@ -32,7 +32,7 @@ pub(super) fn rewrite_printed_forms(tree: &mut impl VisitMut, catalog: &Catalog)
             Expr::Interval(interval) if interval.leading_field.is_none() => with_units(&interval.value)
                 .map(|text| Expr::Interval(Interval { value: Box::new(text), ..interval.clone() })),
             Expr::BinaryOp { left, op, right } => pattern_match(left, op, right),
-            // checkpoints of 0.3.0 have the names of the columns that these give
+            // The state of a query with old rules has the names of the columns that these give.
             Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } if !catalog.rules.is_old() => {
                 in_list(left, right, false)
             }

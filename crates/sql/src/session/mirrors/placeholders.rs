@@ -1,7 +1,7 @@
 //! Puts the names of a mirrored table in place of `{schema}` and `{table}`.
 //!
 //! Whoever may create a table chooses its name, so a name is data. It is quoted where the option has a syntax for that, and refused where
-//! it would become a part of the option's syntax. No name is encoded, because a target that earlier releases have written must stay the same.
+//! it would become a part of the option's syntax. No name is encoded, because an existing target must stay the same.
 
 use super::{NAME_ADVICE, TABLE_NAME};
 use highwater_core::error::{Error, Result};

@@ -1,8 +1,10 @@
 //! Finds inferred columns with which a definition is accepted.
 //!
-//! The stored columns are preferred, then those of a new sample, then those that 0.4.0 and 0.3.0 inferred. An edited query may need a field that
-//! was not stored, and a query that was written for 0.3.0 may need a ROW where there is a MAP now. Only the columns that must change do.
+//! The stored columns are preferred, then those of a new sample, then those with a STRING for each untyped field. An
+//! edited query may need a field that was not stored, and a few calls, such as `array_remove`, take an untyped field
+//! only as a STRING. Only the columns that must change do.
 
+use arrow::datatypes::DataType;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_plan::{InferredColumns, TypeNode};
 use std::cell::RefCell;
@@ -23,12 +25,27 @@ type ColumnName<'a> = (&'a str, &'a str);
 pub(crate) struct Samples {
     /// The columns to plan with. Planning adds those of the tables that it samples.
     pub(super) chosen: Tables,
-    /// The columns that 0.4.0 infers for the sampled tables, where they differ.
-    pub(super) released: Tables,
-    /// The columns that 0.3.0 infers for the sampled tables, where they differ.
-    pub(super) legacy: Tables,
     /// The tables among them that are targets of `CREATE TABLE … AS`.
     pub(super) targets: BTreeSet<String>,
+    /// The tables among them whose untyped fields stand for texts.
+    pub(super) with_texts: BTreeSet<String>,
+    /// True if a table was sampled whose values an existing target may hold in plainer types.
+    pub(super) has_rich_types: bool,
+}
+
+impl Samples {
+    /// Makes a STRING of each untyped field that stands for a text. False if there is none.
+    fn read_untyped_as_text(&mut self) -> bool {
+        let tables = self.chosen.iter_mut().filter(|(table, _)| self.with_texts.contains(*table));
+        let nodes = tables.flat_map(|(_, table)| table.columns.iter_mut().flatten());
+        let mut has_untyped = false;
+        for node in nodes.filter(|node| node.untyped) {
+            node.kind = DataType::Utf8.to_string();
+            node.untyped = false;
+            has_untyped = true;
+        }
+        has_untyped
+    }
 }
 
 /// The samples outlive a session that fails.
@@ -45,35 +62,18 @@ pub(crate) fn plan_with_samples<T>(
         (plan(&samples), samples.take())
     };
     let (error, mut samples) = match attempt(stored.clone()) {
-        // A constant that cannot be cast to a new type, such as the default of `lag`, gives an error of the kind `Data`.
+        // A constant that cannot be cast to an inferred type, such as the default of `lag`, gives an error of the kind `Data`.
         (Err(error), samples) if matches!(error.kind(), Invalid | Data | Internal) => (error, samples),
         (planned, _) => return planned.map(|planned| (planned, None)),
     };
-    if !samples.released.is_empty() {
-        let mut released = samples.chosen.clone();
-        released.extend(samples.released.clone());
-        if let (Ok(planned), _) = attempt(released) {
-            let tables = Vec::from_iter(samples.released.keys().map(|table| format!("\"{table}\""))).join(", ");
-            let warning = format!(
-                "{tables}: not all columns are inferred that the registry, the topics or the directories have, because with them {}. \
-                 Declare the columns to read them",
-                error.message()
-            );
-            return Ok((planned, Some(warning)));
-        }
-        // An existing target is looked at only while tables are sampled.
-        if let (Ok(planned), _) = attempt(samples.chosen.clone()) {
-            return Ok((planned, None));
-        }
-    }
+
     let preferred = samples.chosen.clone();
     let mut planned = Err(error.clone());
     if !stored.is_empty() {
         (planned, samples) = attempt(Tables::new());
     }
-    let is_legacy = planned.is_err() && !samples.legacy.is_empty();
-    if is_legacy {
-        samples.chosen.extend(samples.legacy);
+    let needs_texts = planned.is_err() && samples.read_untyped_as_text();
+    if needs_texts {
         (planned, samples) = attempt(samples.chosen);
     }
     let Ok(mut planned) = planned else { return Err(error) };
@@ -98,8 +98,8 @@ pub(crate) fn plan_with_samples<T>(
         }
     }
     let names: Vec<String> = changed.iter().map(|(table, column)| format!("{table}.{column}")).collect();
-    let change = if is_legacy {
-        "inferred as by 'schema_inference' = 'legacy', which may not keep all values"
+    let change = if needs_texts {
+        "its untyped values are read as STRING, also for output in JSON"
     } else {
         "inferred again from the current records"
     };

@@ -1,6 +1,6 @@
 //! Finds out which names a definition computes with, before its tables have columns and its queries can be bound.
 //!
-//! Only tokens are looked at, so a name counts for the fields of all tables. At worst, a field then gets the type that 0.3.0 gave it.
+//! Only tokens are looked at, so a name counts for the fields of all tables. At worst, a field then gets a type to compute with although it is only copied.
 
 use crate::text::dialect::DIALECT;
 use highwater_format::inference::Usage;

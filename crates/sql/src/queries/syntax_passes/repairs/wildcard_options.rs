@@ -122,7 +122,7 @@ fn column_names(options: &mut WildcardAdditionalOptions) -> Result<Vec<&mut Iden
     Ok(names)
 }
 
-/// The name of the column that `name` means. The exact spelling wins even without quotes, because released versions match only that.
+/// The name of the column that `name` means. The exact spelling wins even without quotes.
 fn resolve_name(name: &Ident, columns: &[Column]) -> Result<String> {
     let is_column = |spelling: &String| columns.iter().any(|column| column.name == *spelling);
     [name.value.clone(), normal(name)].into_iter().find(is_column).ok_or_else(|| {

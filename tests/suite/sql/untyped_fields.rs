@@ -1,7 +1,6 @@
-//! The queries of the sqllogictest files over inferred tables. Each has the result that the inference of 0.3.0 gives it, or a warning.
+//! The queries of the sqllogictest files over untyped fields. Each has the result that it has over STRING columns.
 //!
-//! The tables become files of JSON whose types the releases disagree on: times have an offset, and the sample has neither texts nor
-//! elements of lists.
+//! The tables become files of JSON whose sample has neither texts nor elements of lists.
 
 use super::slt::{Database, run_into};
 use arrow::datatypes::{DataType, Schema};
@@ -11,8 +10,9 @@ use highwater::batch::Batch;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::error::Result;
-use highwater::sql::{self, Text};
 use highwater_core::batch::variant::{has_variant, is_variant};
+use highwater_plan::{Choices, Fallback};
+use highwater_sql::Text;
 use highwater_testkit::depth;
 use regex::Regex;
 use serde_json::{Value, json};
@@ -23,11 +23,12 @@ use std::sync::{Arc, LazyLock};
 static TABLE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^CREATE TABLE (\w+) \(").unwrap());
 static CONSTRAINT: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"WATERMARK FOR [^,)]*|PRIMARY KEY \(\w+\) NOT ENFORCED").unwrap());
-static INSTANT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(\d{4}-\d\d-\d\d)T([\d:.]+)(?:Z|\+00:00)").unwrap());
 
-/// Parts of the queries that CI compares beside its sample, because the inferences have differed for them.
-const ALWAYS: [&str; 4] =
-    ["AT TIME ZONE", "LATERAL (SELECT t.n, t.k", "i.sku || tag", "AS degrees FROM readings) AS q"];
+/// Parts of the queries that CI compares beside its sample, because they are easy to get wrong.
+const ALWAYS: [&str; 2] = ["LATERAL (SELECT t.n, t.k", "i.sku || tag"];
+
+/// A part of the query for a documented limit: the cast of an untyped field does not wait for an outer join.
+const EARLY_CAST: &str = "AS degrees FROM readings) AS q";
 
 /// The value of a field in the sample.
 fn sampled(data_type: &DataType) -> Value {
@@ -36,7 +37,7 @@ fn sampled(data_type: &DataType) -> Value {
         DataType::Struct(fields) => fields.iter().map(|field| (field.name(), sampled(field.data_type()))).collect(),
         DataType::List(element) if element.data_type().is_string() => json!([]),
         DataType::List(element) => json!([sampled(element.data_type())]),
-        DataType::Timestamp(..) => json!("2024-01-01T00:00:00.000001Z"),
+        DataType::Timestamp(..) => json!("2024-01-01T00:00:00.000001"),
         DataType::Boolean => json!(true),
         _ if data_type.is_integer() => json!(1),
         _ if data_type.is_numeric() => json!(1.5),
@@ -44,7 +45,7 @@ fn sampled(data_type: &DataType) -> Value {
     }
 }
 
-/// `batches` as lines of JSON, after one line for the sample. None if they have a type that no release infers from their JSON.
+/// `batches` as lines of JSON, after one line for the sample. None if they have a type that is not inferred from their JSON.
 fn json_lines(batches: &[Batch]) -> Option<Vec<u8>> {
     let schema = batches.first()?.schema();
     if schema.fields().iter().any(|field| has_variant(field.data_type())) {
@@ -52,7 +53,7 @@ fn json_lines(batches: &[Batch]) -> Option<Vec<u8>> {
     }
     let sample = sampled(&DataType::Struct(schema.fields().clone()));
     let mut writer = WriterBuilder::new()
-        .with_timestamp_format("%Y-%m-%dT%H:%M:%S%.fZ".to_owned())
+        .with_timestamp_format("%Y-%m-%dT%H:%M:%S%.f".to_owned())
         .build::<_, LineDelimited>(format!("{sample}\n").into_bytes());
     batches.iter().try_for_each(|batch| writer.write(batch)).ok()?;
     Some(writer.into_inner())
@@ -83,22 +84,16 @@ fn inferring_definition(statements: &[String], database: &Database, folder: &Pat
 
 struct Answer {
     schema: Schema,
-    /// With instants as times in UTC, so that another type alone makes no difference.
     rows: Vec<Vec<String>>,
     warnings: Vec<String>,
 }
 
-fn answer(definition: &str, settings: &[(String, String)]) -> Result<Answer> {
+fn answer(definition: &str, choices: &Choices) -> Result<Answer> {
     let sink = MemorySink::new();
     let connectors = Builtin::default().with_sink("result", Arc::new(sink.clone()));
-    let plan = sql::plan(Text { name: "slt", sql: definition }, settings, &connectors)?;
+    let plan = highwater_sql::plan_with(Text { name: "slt", sql: definition }, &[], choices, &connectors)?;
     let warnings = plan.warnings.clone();
-    let (schema, mut rows, _) = run_into(plan, &sink, 1).map_err(|error| error.within(warnings.join("; ")))?;
-    for (cell, field) in rows.iter_mut().flat_map(|row| row.iter_mut().zip(schema.fields())) {
-        if !field.data_type().is_string() {
-            *cell = INSTANT.replace_all(cell, "$1 $2").into_owned();
-        }
-    }
+    let (schema, mut rows, _) = run_into(plan, &sink, 1)?;
     rows.sort();
     Ok(Answer { schema, rows, warnings })
 }
@@ -107,21 +102,21 @@ fn answer(definition: &str, settings: &[(String, String)]) -> Result<Answer> {
 fn find_silent_difference(old: &Answer, found: Result<Answer>) -> Option<String> {
     let found = match found {
         Ok(found) => found,
-        Err(error) if error.to_string().contains("can fail for rows that the join leaves out") => return None,
         Err(error) => return Some(format!("it fails: {error}")),
     };
     let types = |answer: &Answer| Vec::from_iter(answer.schema.fields().iter().map(|field| field.data_type().clone()));
-    let mut warnings = found.warnings.iter().filter(|warning| warning.contains("0.3.0"));
-    if found.rows != old.rows && warnings.clone().all(|warning| warning.contains("with other types")) {
+    if found.warnings.iter().any(|warning| warning.contains("joins two fields as JSON values")) {
+        return None;
+    }
+    if found.rows != old.rows {
         return Some(format!("it gives {:?} in place of {:?}", found.rows, old.rows));
     }
-    (types(&found) != types(old) && warnings.next().is_none())
-        .then(|| format!("it has the types {:?} in place of {:?}", types(&found), types(old)))
+    (types(&found) != types(old)).then(|| format!("it has the types {:?} in place of {:?}", types(&found), types(old)))
 }
 
 #[test]
-fn each_query_has_the_result_of_the_legacy_inference_or_a_warning() {
-    let legacy = [("schema_inference".to_owned(), "legacy".to_owned())];
+fn each_query_has_its_result_over_texts() {
+    let with_texts = Choices { fallbacks: Some([Fallback::AllLossyTypes].into()), ..Choices::default() };
     let folder = tempfile::tempdir().unwrap();
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/sql/slt").read_dir().unwrap();
     let mut compared = 0;
@@ -147,9 +142,12 @@ fn each_query_has_the_result_of_the_legacy_inference_or_a_warning() {
             let tables = inferring_definition(&statements, &database, folder.path());
             let definition = format!("{tables} CREATE TABLE result WITH ('connector' = 'memory') AS {query};");
             // Many queries need the declared types.
-            let Ok(old) = answer(&definition, &legacy) else { continue };
+            let Ok(old) = answer(&definition, &with_texts) else { continue };
             compared += 1;
-            let difference = find_silent_difference(&old, answer(&definition, &[]));
+            if query.contains(EARLY_CAST) {
+                continue;
+            }
+            let difference = find_silent_difference(&old, answer(&definition, &Choices::default()));
             wrong.extend(difference.map(|difference| format!("{}: {query}\n{difference}", file.display())));
         }
     }
