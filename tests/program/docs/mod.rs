@@ -4,5 +4,5 @@ mod advice;
 mod commands;
 mod links;
 mod options;
-pub mod readme;
+mod readme;
 mod references;

@@ -33,7 +33,7 @@ const FOLDERS: [&str; 6] =
     ["docs/learn", "docs/recipes", "docs/guides", "docs/operations", "docs/reference/sql", "docs/reference"];
 
 /// A folder that looks like the repository at `root` and can be written to.
-pub fn workplace(root: &Path) -> tempfile::TempDir {
+fn workplace(root: &Path) -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     for entry in ["src", "pipelines", "examples", "README.md", "ARCHITECTURE.md", "Makefile"] {
         std::os::unix::fs::symlink(root.join(entry), folder.path().join(entry)).expect("links can be made");
@@ -41,7 +41,7 @@ pub fn workplace(root: &Path) -> tempfile::TempDir {
     folder
 }
 
-pub fn check(sql: &str, file: &str, folder: &Path) -> (i32, String) {
+fn check(sql: &str, file: &str, folder: &Path) -> (i32, String) {
     fs::write(folder.join(file), sql).expect("the folder can be written to");
     run(&format!("highwater check {file}"), folder)
 }
