@@ -5,7 +5,7 @@
 //! | code | meaning |
 //! |---|---|
 //! | 0 | the input ended, or the pipeline was stopped cleanly (Ctrl-C, SIGTERM) |
-//! | 1 | a bug in Highwater; a test that fails; or a `diff`, `plan` or `reconcile` that finds a difference |
+//! | 1 | a bug in Highwater; a test that fails; or a `show diff`, `plan` or `state reconcile` that finds a difference |
 //! | 2 | the definition or the call is wrong |
 //! | 3 | the input holds something that the definition does not allow |
 //! | 4 | a service, a file or another process did not answer |
@@ -40,7 +40,7 @@ use highwater_server::child;
 use highwater_server::shared_views::Sharing;
 use local::run::progress;
 use local::{check, diff, explain, init, reconcile, repair, replay, run, state, stop, tables, test, verify};
-use remote::{apply, context, node, pipelines, plan, query, rollback, status, submit, top, why};
+use remote::{apply, context, node, pipelines, plan, query, rollback, status, submit};
 use server::{credentials, inspect};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -126,75 +126,6 @@ enum Command {
     /// Tools: a local broker, fault trials, benchmarks, completions
     #[command(subcommand)]
     Dev(Dev),
-    /// The earlier name of `highwater show plan`
-    #[command(hide = true)]
-    Explain(explain::Arguments),
-    /// The earlier name of `highwater show tables`
-    #[command(hide = true)]
-    Tables(tables::Arguments),
-    /// The earlier name of `highwater show functions`
-    #[command(hide = true)]
-    Functions(tables::FunctionArguments),
-    /// The earlier name of `highwater show rows`
-    #[command(hide = true)]
-    Query(query::Arguments),
-    /// The earlier name of `highwater show diff`
-    #[command(hide = true)]
-    Diff(diff::Arguments),
-    /// The earlier name of `highwater status`
-    #[command(hide = true)]
-    Ls(pipelines::ListArguments),
-    /// The earlier name of `highwater status NAME`
-    #[command(hide = true)]
-    Describe(pipelines::PipelineArguments),
-    /// The earlier name of `highwater status NAME --why`
-    #[command(hide = true)]
-    Why(pipelines::PipelineArguments),
-    /// The earlier name of `highwater status --watch`
-    #[command(hide = true)]
-    Top(top::Arguments),
-    /// The earlier name of `highwater start NAME --restart`
-    #[command(hide = true)]
-    Restart(pipelines::PipelineArguments),
-    /// The earlier name of `highwater state save`
-    #[command(hide = true)]
-    Savepoint(stop::SavepointArguments),
-    /// The earlier name of `highwater state replay`
-    #[command(hide = true)]
-    Replay(replay::Arguments),
-    /// The earlier name of `highwater state reconcile`
-    #[command(hide = true)]
-    Reconcile(reconcile::Arguments),
-    /// The earlier name of `highwater server context`
-    #[command(hide = true)]
-    Context(context::Arguments),
-    /// The earlier name of `highwater server node`
-    #[command(hide = true)]
-    Node(node::Arguments),
-    /// The earlier name of `highwater server audit`
-    #[command(hide = true)]
-    Audit(pipelines::ListArguments),
-    /// The earlier name of `highwater server token`
-    #[command(hide = true)]
-    Token(credentials::TokenArguments),
-    /// The earlier name of `highwater server certs`
-    #[command(hide = true)]
-    Certs(credentials::CertsArguments),
-    /// The earlier name of `highwater dev broker`
-    #[command(hide = true)]
-    Broker(broker::Arguments),
-    /// The earlier name of `highwater dev verify`
-    #[command(hide = true)]
-    Verify(verify::Arguments),
-    /// The earlier name of `highwater dev bench`
-    #[command(hide = true)]
-    Bench(bench::Arguments),
-    /// The earlier name of `highwater dev completions`
-    #[command(hide = true)]
-    Completions(generate::CompletionArguments),
-    /// The earlier name of `highwater dev man`
-    #[command(hide = true)]
-    Man(generate::ManArguments),
     /// Tell a server about a definition
     #[command(hide = true)]
     Inspect(inspect::InspectArguments),
@@ -253,21 +184,17 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
     let with_views = Sharing::of_process().map(|sharing| extensions.clone().with_upstream_views(sharing.upstreams));
     let extensions = with_views.as_ref().unwrap_or(extensions);
     // All other commands only look at tables. The shell and the Python module decide for each statement.
-    let runs_pipelines = matches!(
-        cli.command,
-        Command::Run(_) | Command::Sql(_) | Command::PythonApi | Command::Dev(Dev::Bench(_)) | Command::Bench(_)
-    );
+    let runs_pipelines =
+        matches!(cli.command, Command::Run(_) | Command::Sql(_) | Command::PythonApi | Command::Dev(Dev::Bench(_)));
     let _query = (!runs_pipelines).then(WithoutAcknowledgements::begin);
     let result = match cli.command {
         Command::Init(arguments) => init::run(&arguments),
         Command::Sql(arguments) => return shell::run(&arguments, extensions),
         Command::Test(arguments) => return test::run(&arguments, extensions),
-        Command::Show(Show::Diff(arguments)) | Command::Diff(arguments) => return diff::run(&arguments, extensions),
+        Command::Show(Show::Diff(arguments)) => return diff::run(&arguments, extensions),
         Command::DiffOld(arguments) => diff::replay_old(&arguments, extensions),
         Command::DiffNew(arguments) => diff::replay_new(&arguments, extensions),
-        Command::State(State::Reconcile(arguments)) | Command::Reconcile(arguments) => {
-            return reconcile::run(&arguments, extensions);
-        }
+        Command::State(State::Reconcile(arguments)) => return reconcile::run(&arguments, extensions),
         Command::ReconcileCopies(arguments) => reconcile::run_for_server(&arguments, extensions),
         Command::PythonApi => python_api::run(extensions),
         Command::Run(arguments) => match verify::trial() {
@@ -275,7 +202,7 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
             Ok(Some(trial)) => run::run(arguments, &Redirected::new(extensions, trial), extensions),
             Err(error) => Err(error),
         },
-        Command::Dev(Dev::Verify(arguments)) | Command::Verify(arguments) => verify::run(&arguments, extensions),
+        Command::Dev(Dev::Verify(arguments)) => verify::run(&arguments, extensions),
         Command::Server { command: None, arguments } => server::run(arguments, extensions),
         Command::Inspect(arguments) => inspect::inspect(&arguments, extensions),
         Command::LoadPython(arguments) => inspect::load_python(&arguments, extensions),
@@ -283,52 +210,35 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Preview(arguments) => inspect::preview(&arguments, extensions),
         Command::Compare(arguments) => inspect::compare(&arguments, extensions),
         Command::RetainedLogs(definition) => inspect::retained_logs(&definition, extensions),
-        Command::Server { command: Some(Server::Audit(arguments)), .. } | Command::Audit(arguments) => {
-            pipelines::audit(&arguments)
-        }
-        Command::Server { command: Some(Server::Certs(arguments)), .. } | Command::Certs(arguments) => {
-            credentials::certs(&arguments)
-        }
-        Command::Server { command: Some(Server::Token(arguments)), .. } | Command::Token(arguments) => {
-            credentials::token(&arguments)
-        }
+        Command::Server { command: Some(Server::Audit(arguments)), .. } => pipelines::audit(&arguments),
+        Command::Server { command: Some(Server::Certs(arguments)), .. } => credentials::certs(&arguments),
+        Command::Server { command: Some(Server::Token(arguments)), .. } => credentials::token(&arguments),
         Command::Submit(arguments) => submit::run(&arguments),
         Command::Plan(arguments) => return plan::run(&arguments),
         Command::Apply(arguments) => apply::run(&arguments),
         Command::Rollback(arguments) => rollback::run(&arguments),
         Command::Repair(arguments) => repair::run(&arguments, extensions),
         Command::Status(arguments) => status::run(arguments),
-        Command::Ls(arguments) => pipelines::list(&arguments),
-        Command::Describe(arguments) => pipelines::describe(&arguments),
-        Command::Why(arguments) => why::run(&arguments),
-        Command::Top(arguments) => top::run(&arguments),
         Command::Logs(arguments) => pipelines::logs(&arguments),
-        Command::Show(Show::Rows(arguments)) | Command::Query(arguments) => query::run(&arguments),
-        Command::Server { command: Some(Server::Node(arguments)), .. } | Command::Node(arguments) => {
-            node::run(&arguments)
-        }
-        Command::Server { command: Some(Server::Context(arguments)), .. } | Command::Context(arguments) => {
-            context::run(&arguments)
-        }
+        Command::Show(Show::Rows(arguments)) => query::run(&arguments),
+        Command::Server { command: Some(Server::Node(arguments)), .. } => node::run(&arguments),
+        Command::Server { command: Some(Server::Context(arguments)), .. } => context::run(&arguments),
         Command::Start(arguments) => pipelines::start(&arguments),
-        Command::Restart(arguments) => pipelines::restart(&arguments),
         Command::Rm(arguments) => pipelines::remove(&arguments),
         Command::Stop(arguments) => stop::stop(&arguments, extensions),
-        Command::State(State::Save(arguments)) | Command::Savepoint(arguments) => stop::save(&arguments, extensions),
-        Command::Show(Show::Plan(arguments)) | Command::Explain(arguments) => explain::explain(&arguments, extensions),
+        Command::State(State::Save(arguments)) => stop::save(&arguments, extensions),
+        Command::Show(Show::Plan(arguments)) => explain::explain(&arguments, extensions),
         Command::Check(arguments) => check::run(&arguments, extensions),
-        Command::Show(Show::Tables(arguments)) | Command::Tables(arguments) => tables::tables(&arguments, extensions),
-        Command::Show(Show::Functions(arguments)) | Command::Functions(arguments) => {
-            tables::functions(&arguments, extensions)
-        }
-        Command::State(State::Replay(arguments)) | Command::Replay(arguments) => replay::run(&arguments, extensions),
+        Command::Show(Show::Tables(arguments)) => tables::tables(&arguments, extensions),
+        Command::Show(Show::Functions(arguments)) => tables::functions(&arguments, extensions),
+        Command::State(State::Replay(arguments)) => replay::run(&arguments, extensions),
         Command::State(State::Stored(command)) => state::run(&command, extensions),
-        Command::Dev(Dev::Completions(arguments)) | Command::Completions(arguments) => {
+        Command::Dev(Dev::Completions(arguments)) => {
             generate::completions(help::without_hidden(&Cli::command()), &arguments)
         }
-        Command::Dev(Dev::Man(arguments)) | Command::Man(arguments) => generate::man(Cli::command(), &arguments),
-        Command::Dev(Dev::Broker(arguments)) | Command::Broker(arguments) => broker::run(&arguments),
-        Command::Dev(Dev::Bench(arguments)) | Command::Bench(arguments) => bench::run(&arguments),
+        Command::Dev(Dev::Man(arguments)) => generate::man(Cli::command(), &arguments),
+        Command::Dev(Dev::Broker(arguments)) => broker::run(&arguments),
+        Command::Dev(Dev::Bench(arguments)) => bench::run(&arguments),
     };
     telemetry.finish(result.as_ref().err());
     match result {

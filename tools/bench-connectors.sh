@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures the sinks and PostgreSQL's snapshot and change stream beside their bare clients, on servers that it starts on loopback, one at a time.
 #
-#   tools/bench-connectors.sh [--rows N] [--runs N] [--json]
+#   tools/bench-connectors.sh [--rows N] [--runs N] [--format json]
 #
 # HIGHWATER is the program (target/release/highwater), CONNECTORS a choice of postgres, mysql, redis, cassandra and http.
 set -euo pipefail
@@ -39,6 +39,6 @@ for connector in ${CONNECTORS:-postgres mysql redis http cassandra}; do (
     *) rmdir "$dir"; echo "there is no benchmark for '$connector'" >&2; exit 2 ;;
   esac
   program=${HIGHWATER:-$tools/../target/release/highwater}
-  "$program" bench connectors --sink "$url" "$@"
-  [ "$connector" != postgres ] || "$program" bench change-stream --postgres "$url" "$@"
+  "$program" dev bench connectors --sink "$url" "$@"
+  [ "$connector" != postgres ] || "$program" dev bench change-stream --postgres "$url" "$@"
 ) done

@@ -40,8 +40,8 @@ if [ "$kafka" = --kafka ]; then
   broker=$(tools/kafka/kafka.sh start "${options[@]}")
 else
   say "A broker for development: Kafka's protocol, no JVM. Topics have 4 partitions."
-  show "highwater broker --listen 127.0.0.1:${port:-0} --partitions 4 &"
-  "$highwater" broker --listen "127.0.0.1:${port:-0}" --partitions 4 >"$work/address" 2>"$work/broker.log" &
+  show "highwater dev broker --listen 127.0.0.1:${port:-0} --partitions 4 &"
+  "$highwater" dev broker --listen "127.0.0.1:${port:-0}" --partitions 4 >"$work/address" 2>"$work/broker.log" &
   broker_pid=$!
   while [ ! -s "$work/address" ]; do
     kill -0 "$broker_pid" 2>/dev/null || { cat "$work/broker.log" >&2; fail "the broker did not start"; }

@@ -18,8 +18,8 @@ strip -o "$folder/highwater" "$built"
 # dpkg itself needs zlib, so every Debian has it
 others=$(ldd "$folder/highwater" | grep -vE 'linux-vdso|ld-linux|lib(c|m|z|gcc_s|dl|rt|pthread)\.so' || true)
 [ -z "$others" ] || { printf 'the program needs libraries that a bare system may not have:\n%s\n' "$others" >&2; exit 1; }
-for shell in bash zsh fish; do "$folder/highwater" completions "$shell" >"$folder/completions/highwater.$shell"; done
-"$folder/highwater" man "$folder/man"
+for shell in bash zsh fish; do "$folder/highwater" dev completions "$shell" >"$folder/completions/highwater.$shell"; done
+"$folder/highwater" dev man "$folder/man"
 cp LICENSE README.md "$folder"
 
 # The licences of all crates that are in the program, and of the C libraries that some of them bring. Equal texts stand once.

@@ -51,7 +51,7 @@ class Deployment:
     def drain(self) -> None:
         host = self.cluster.host()
         with self.replacing_attempt():
-            host.command("node", "drain", host.name)
+            host.command("server", "node", "drain", host.name)
         # A drained node takes no pipelines until it is started again.
         host.terminate()
         start(host)

@@ -68,7 +68,7 @@ def started(program: Path, folder: Path, port: int, timeout_seconds: int) -> Ite
         env = {**os.environ, **stack.enter_context(serve_bucket(folder))}
         address = f"127.0.0.1:{port + PORTS - 1}"
         log = stack.enter_context((folder / "broker.log").open("w"))
-        broker = stack.enter_context(subprocess.Popen([program, "broker", "--listen", address], cwd=folder, stdout=log, stderr=log))
+        broker = stack.enter_context(subprocess.Popen([program, "dev", "broker", "--listen", address], cwd=folder, stdout=log, stderr=log))
         stack.callback(broker.kill)
         flags = ["--slots=4", "--rebalance-after=off"]
         servers = [Server(name, program, folder, port + index * PORTS_PER_SERVER, env, flags) for index, name in enumerate("ab")]

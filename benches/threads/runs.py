@@ -79,7 +79,7 @@ def started_broker(program: Path) -> Iterator[str]:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     address = f"127.0.0.1:{port}"
-    command = [str(program), "broker", "--listen", address, "--partitions", str(PARTITIONS), "--log", "warn"]
+    command = [str(program), "dev", "broker", "--listen", address, "--partitions", str(PARTITIONS), "--log", "warn"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as broker:
         try:
             while not is_listening(port):

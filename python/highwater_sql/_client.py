@@ -52,10 +52,10 @@ class Client:
         return self._json("repair", *flags(**options), "--", name)
 
     def pipelines(self) -> Any:
-        return self._json("ls")
+        return self._json("status")
 
     def describe(self, name: str) -> Any:
-        return self._json("describe", "--", name)
+        return self._json("status", "--", name)
 
     def start(self, name: str, **options: Any) -> Any:
         return self._json("start", *flags(**options), "--", name)
@@ -68,11 +68,11 @@ class Client:
 
     def query(self, name: str, sql: str) -> Rows:
         """Runs a SELECT over the materialized views of the pipeline `name`."""
-        return Rows(decoded(self._run("query", "--arrow", "--", name, sql)), sql)
+        return Rows(decoded(self._run("show rows", "--arrow", "--", name, sql)), sql)
 
     def subscribe(self, name: str, view: str) -> Iterator[tuple[int, Rows]]:
         """As `Pipeline.subscribe`. It begins with the loop over it, and ends when the pipeline's process does."""
-        with self._start("query", "--changes", "--", name, view) as process:
+        with self._start("show rows", "--changes", "--", name, view) as process:
             try:
                 parts: list[pa.Table] = []
                 for line in map(json.loads, process.stdout or []):
@@ -89,9 +89,8 @@ class Client:
 
     def _start(self, command: str, *arguments: str) -> subprocess.Popen[bytes]:
         pipe = subprocess.PIPE
-        return subprocess.Popen(
-            [program(), command, *self._server, *arguments], stdin=pipe, stdout=pipe, stderr=pipe, env=os.environ | self._environment
-        )
+        line = [program(), *command.split(), *self._server, *arguments]
+        return subprocess.Popen(line, stdin=pipe, stdout=pipe, stderr=pipe, env=os.environ | self._environment)
 
     def _run(self, *arguments: str, text: str = "") -> bytes:
         with self._start(*arguments) as process:
@@ -101,7 +100,7 @@ class Client:
                 process.kill()
 
     def _json(self, command: str, *arguments: str, text: str = "") -> Any:
-        return json.loads(self._run(command, "--output=json", *arguments, text=text) or "null")
+        return json.loads(self._run(command, "--format=json", *arguments, text=text) or "null")
 
 
 def flags(**options: Any) -> list[str]:

@@ -44,7 +44,10 @@ class Project:
     def serve(self, service, *arguments, port=None):
         """Starts the broker or a server, and returns its port when that is open."""
         port = port or self.free_port()
-        self.start(service, *arguments, *(["--port", str(port)] if service == "server" else ["--listen", f"127.0.0.1:{port}"]))
+        if service == "server":
+            self.start("server", *arguments, "--port", str(port))
+        else:
+            self.start("dev", "broker", *arguments, "--listen", f"127.0.0.1:{port}")
 
         def is_open():
             with socket.socket() as probe:

@@ -58,8 +58,8 @@ def test_nan_in_a_result_is_null_except_in_a_float(project):
 
 def test_planning_runs_no_python(project):
     project.write("p.sql", project.table(COLUMNS, NUMBERS) + INVERSE + "SELECT inverse(1) + n FROM t;")
-    for command in ["check", "explain"]:
-        done = project.run(command, "p.sql", HIGHWATER_PYTHON="/nowhere")
+    for command in [["check"], ["show", "plan"]]:
+        done = project.run(*command, "p.sql", HIGHWATER_PYTHON="/nowhere")
         assert done.returncode == 0, done.stderr
 
 

@@ -87,7 +87,7 @@ def test_positions_and_batch_ids_survive_a_kill_and_a_rescale(project):
     )
     sink = "CREATE TABLE o WITH ('connector' = 'python', 'sink' = 'own.py:write', 'batch.rows' = '7', 'single-writer' = 'true')"
     project.write("p.sql", CHECKPOINTS + source("n INT", "Pages", ", 'recovery' = 'position'") + f"{sink} AS SELECT * FROM t;")
-    explained = project.run("explain", "p.sql").stdout
+    explained = project.run("show", "plan", "p.sql").stdout
     assert "exactly once: the generator resumes" in explained and "a repeated batch has the same ID" in explained
     killed = project.run(*RUN, "--workers=1", "--no-restart", HIGHWATER_FAIL="publish.flushed@1:kill")
     assert project.lines("batches"), killed.stderr

@@ -132,7 +132,7 @@ def test_a_server_runs_python_only_if_it_is_told_to_and_keeps_the_code(project, 
     def serve(*arguments):
         port = project.serve("server", "--dir", f"server{len(project.jobs)}", *arguments)
         monkeypatch.setenv("HIGHWATER_SERVER", f"http://127.0.0.1:{port}")
-        project.wait_for(lambda: project.run("ls").returncode == 0)
+        project.wait_for(lambda: project.run("status").returncode == 0)
 
     view = "CREATE MATERIALIZED VIEW total AS SELECT sum(f(n)) AS m FROM t;"
     project.write("p.sql", declared(project, "def f(n): return n * 1000", table_options=", 'scan.follow' = 'true'") + view)
@@ -143,8 +143,8 @@ def test_a_server_runs_python_only_if_it_is_told_to_and_keeps_the_code(project, 
     serve("--python", sys.executable)
     assert project.run("submit", "p.sql", "--wait").returncode == 0
     (project.folder / "f.py").unlink()
-    assert project.run("restart", "p").returncode == 0
+    assert project.run("start", "p", "--restart").returncode == 0
     with open(project.folder / "t.jsonl", "a") as rows:
         rows.write('{"n": 5}\n')
-    project.wait_for(lambda: "9000" in project.run("query", "p", "SELECT m FROM total").stdout)
-    assert project.run("query", "p", "SELECT f(m) FROM total").returncode == 2, "who may only read runs no Python"
+    project.wait_for(lambda: "9000" in project.run("show", "rows", "p", "SELECT m FROM total").stdout)
+    assert project.run("show", "rows", "p", "SELECT f(m) FROM total").returncode == 2, "who may only read runs no Python"

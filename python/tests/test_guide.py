@@ -39,8 +39,9 @@ def follow_guide(project, guide):
             continue
         for command, expected in re.findall(r"^\$ (.*)\n((?:[^$].*\n)*)", text, re.MULTILINE):
             if command.endswith("&"):
-                _, service, *arguments = shlex.split(command.partition(" > ")[0].replace("$(which python)", sys.executable))
-                project.serve(service, *arguments, port=ports["server" if service == "server" else "broker"])
+                line = command.partition(" > ")[0].replace("$(which python)", sys.executable)
+                service, *arguments = shlex.split(line.removeprefix("highwater ").removeprefix("dev "))
+                project.serve(service, *arguments, port=ports[service])
                 continue
             printed = subprocess.run(
                 f"{command} 2>&1", check=False, shell=True, cwd=project.folder, env=environment, capture_output=True, text=True, timeout=300

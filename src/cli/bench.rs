@@ -19,7 +19,7 @@ use std::path::PathBuf;
 /// Argument that selects every workload.
 const ALL: &str = "all";
 
-/// Arguments of `bench`.
+/// Arguments of `dev bench`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// Workloads to measure; `large-state` needs 25 GB of disk, so `all` leaves it out
@@ -65,19 +65,12 @@ pub struct Arguments {
     /// Output format; JSON has a line for each case, with every run and the cost of its steps
     #[arg(long, value_enum, default_value_t = Output::Text)]
     format: Output,
-    /// The earlier spelling of `--format json`
-    #[arg(long, hide = true)]
-    json: bool,
     /// One measured run: how this program calls itself
     #[arg(long, hide = true, value_name = "JSON")]
     task: Option<String>,
 }
 
 impl Arguments {
-    fn wants_json(&self) -> bool {
-        self.json || self.format == Output::Json
-    }
-
     /// True if `workload` or `all` was given.
     fn selects(&self, workload: &str) -> bool {
         self.workloads.iter().any(|name| name == workload || name == ALL)
@@ -94,7 +87,7 @@ impl Arguments {
     fn print(&self, workload: &str, results: &(impl Serialize + Display)) -> Result<()> {
         let mut line = json!(results);
         line["case"] = json!({ "workload": workload });
-        if self.wants_json() { print_data(line) } else { print_line(results) }
+        if self.format == Output::Json { print_data(line) } else { print_line(results) }
     }
 }
 
@@ -161,7 +154,7 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
         bootstrap: arguments.bootstrap.clone(),
     };
     let earlier = arguments.against.as_deref().map(Earlier::read).transpose()?;
-    if arguments.wants_json() {
+    if arguments.format == Output::Json {
         let failed = |error: serde_json::Error| Error::internal(error.to_string());
         return suite.run(|measured| {
             if let Err(error) = as_json(measured, earlier.as_ref()).map_err(failed).and_then(print_data) {

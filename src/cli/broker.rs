@@ -7,7 +7,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::path::PathBuf;
 
-/// Arguments of `broker`.
+/// Arguments of `dev broker`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// Address to listen on. It must be a loopback address, because the broker has no authentication. Port 0 picks a free port

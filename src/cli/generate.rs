@@ -11,14 +11,14 @@ bash: highwater dev completions bash > ~/.local/share/bash-completion/completion
 zsh:  highwater dev completions zsh > a folder of $fpath, as _highwater
 fish: highwater dev completions fish > ~/.config/fish/completions/highwater.fish";
 
-/// Arguments of `completions`.
+/// Arguments of `dev completions`.
 #[derive(Debug, Args)]
 pub struct CompletionArguments {
     /// Shell to generate the script for
     shell: Shell,
 }
 
-/// Arguments of `man`.
+/// Arguments of `dev man`.
 #[derive(Debug, Args)]
 pub struct ManArguments {
     /// Create this directory and write a man page for each command into it; otherwise the main page is printed

@@ -1,6 +1,4 @@
 //! The commands that only group others: `show`, `state`, `server` and `dev`.
-//!
-//! Most of their subcommands were commands of their own in earlier releases. Those names are hidden variants with the same arguments.
 
 use super::local::{diff, explain, reconcile, replay, state, stop, tables, verify};
 use super::remote::{context, node, pipelines, query};

@@ -1,4 +1,4 @@
-//! `highwater diff` over a database that is being written to. The oracle is the server's `EXCEPT` of the old and the new query.
+//! `highwater show diff` over a database that is being written to. The oracle is the server's `EXCEPT` of the old and the new query.
 
 use crate::migrations::Database;
 use crate::support::sources::{Program, folder_with};
@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-const DIFF: &str = "diff pipeline.sql new.sql --examples 100 --output json --log error";
+const DIFF: &str = "show diff pipeline.sql new.sql --examples 100 --format json --log error";
 const OLD: &str = "items WHERE n > 5";
 
 /// Replacements for [`OLD`]. All of them select the rows that [`write`] changes, so the expected differences are constant.

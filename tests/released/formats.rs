@@ -22,7 +22,7 @@ const ADVICE: &str = "\
 A node of the last release fails on an unknown variant or version, or without a required field, and it drops an unknown field.
 Undo the change, or add its line to tests/released/format_changes.txt, after one of these words:
   ignored   a new field that such a node may drop
-  guarded   written only once all nodes can read it: declare a Feature in crates/server/src/cluster/features.rs
+  guarded   written only once all nodes can read it: compare the versions in State::nodes first
   removed   a line of the release that is gone, although such a node still gets what it needs";
 
 /// The description of the last release's formats.

@@ -37,7 +37,7 @@ await_output() { await has_copied $(($(wc -l <in.jsonl) + 20)); }
 
 # replace NODE PROGRAM
 replace() {
-  ask "$2" "$1" node drain "$1"
+  ask "$2" "$1" server node drain "$1"
   kill "${servers[$1]}"
   wait "${servers[$1]}"
   start "$1" "$2"
@@ -55,7 +55,7 @@ replace a "$new"
 replace b "$new"
 # An old client and an old node change a pipeline that runs on the new program, and then that node has to take it.
 ask "$old" c submit p.sql --processes 1 --set tick=50ms --wait
-for node in a b; do ask "$new" c node drain $node; done
+for node in a b; do ask "$new" c server node drain $node; done
 await_output
 replace a "$new"
 replace b "$new"
@@ -72,4 +72,4 @@ diff <(fold_rows .) <(fold_rows whole)
 
 jq -nr '[inputs.record] | .[] | select(.kind == "place")
   | "attempt \(.attempt): \(.program) on \([.node, .members[1:][]?.node] | join(", ")), by a \(if .follower then "handover" else "start" end)"' store/_cluster/log/*
-jq -ne '[inputs.record | (.end, .newer.step.ended.end) | select(.error)] | if . == [] then "the output is right" else halt_error end' -r store/_cluster/log/*
+jq -ne '[inputs.record | (.end, (.newer // .).step.ended.end) | select(.error)] | if . == [] then "the output is right" else halt_error end' -r store/_cluster/log/*

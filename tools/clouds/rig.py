@@ -127,7 +127,7 @@ class Rig(unittest.TestCase):
 
     def check(self, text: str, *arguments: str, **variables: str) -> list[dict[str, Any]]:
         """The findings of `check --connect` about each target. Its `failures` are added in words."""
-        done = self.call("check", "--connect", "--output", "json", *arguments, self.write("pipeline.sql", text), **variables)
+        done = self.call("check", "--connect", "--format", "json", *arguments, self.write("pipeline.sql", text), **variables)
         self.assertTrue(done.stdout, done.stderr)
         targets: list[dict[str, Any]] = json.loads(done.stdout)["targets"]
         for target in targets:
@@ -142,7 +142,7 @@ class KafkaRig(Rig):
 
     def setUp(self) -> None:
         super().setUp()
-        self.broker_port = self.listen("broker", "--listen", "127.0.0.1:0")
+        self.broker_port = self.listen("dev", "broker", "--listen", "127.0.0.1:0")
         self.broker = f"127.0.0.1:{self.broker_port}"
 
     def kcat(self, *arguments: str, records: bytes = b"") -> bytes:

@@ -58,7 +58,7 @@ class Node:
         name = self.name
         sh(f"""set -e; ip netns add {name}; ip link add {name} type veth peer name eth0 netns {name}; ip link set {name} master lan up
             ip -n {name} addr add {self.ip}/24 dev eth0; ip -n {name} link set eth0 up; ip -n {name} link set lo up
-            mkdir {name}; mount -t tmpfs -o size=64m disk {name}; ./highwater certs {name}={self.ip}""")
+            mkdir {name}; mount -t tmpfs -o size=64m disk {name}; ./highwater server certs {name}={self.ip}""")
         self.start()
 
     def start(self):
@@ -103,7 +103,7 @@ def start(program, count):
     os.chdir(os.environ["HIGHWATER_LAB"])
     sh("""set -e; mount -t tmpfs run /run; ip link set lo up; ip link add name lan address 02:00:00:00:00:fe type bridge
         ip addr add 10.77.0.254/24 dev lan; ip link set lan up
-        mkdir store; mount -t tmpfs -o size=512m disk store; ./highwater token lab --role admin >token""")
+        mkdir store; mount -t tmpfs -o size=512m disk store; ./highwater server token lab --role admin >token""")
     inner = "INTERNAL://127.0.0.1:9093"
     listeners = f"listeners=CLIENT://:9092,{inner},CONTROLLER://127.0.0.1:9094 advertised.listeners=CLIENT://{BROKER},{inner}"
     kafka(f"start --dir kafka --port 9092 --timeout 300 --props '{listeners} num.partitions=2'")

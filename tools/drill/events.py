@@ -102,7 +102,7 @@ def partitions(rig: Rig, on_call: OnCall) -> None:
         output.add_partitions(1)
     on_call.wait_for_output()
     # A new process sees the new number of partitions, even if the old one never looked.
-    rig.command("restart", "totals")
+    rig.command("start", "totals", "--restart")
 
 
 @event
@@ -164,6 +164,6 @@ def migrations(rig: Rig, on_call: OnCall) -> None:
             on_call.record(f"gave up the mirror, whose copies differ after: {migration}")
             break
     else:
-        rig.command("reconcile", NAME)
+        rig.command("state", "reconcile", NAME)
     rig.command("rm", NAME, "--drop-state")
     on_call.wait_for_spread()

@@ -61,7 +61,7 @@ class OnCall:
         if not self.watch(lambda: not remaining()):
             for name in sorted(remaining()):
                 self.record(f"restarted {name}, which {complaint}")
-                self.rig.command("restart", name)
+                self.rig.command("start", name, "--restart")
             self.watch(lambda: not remaining())
 
     @contextmanager

@@ -124,7 +124,7 @@ class Rig:
         return file
 
     def dry_run(self, pipeline: Pipeline) -> Any:
-        return json.loads(self.command("submit", self.write_definition(pipeline), "--dry-run", "--output", "json"))
+        return json.loads(self.command("submit", self.write_definition(pipeline), "--dry-run", "--format", "json"))
 
     def submit(self, pipeline: Pipeline, *flags: str) -> None:
         self.command("submit", self.write_definition(pipeline), "--processes", pipeline.processes, *flags)

@@ -174,7 +174,7 @@ class Shop:
 
     def read_view(self) -> Counter[Row]:
         try:
-            answer = self.rig.command("query", self.name, "SELECT * FROM spent", "--output", "json")
+            answer = self.rig.command("show", "rows", self.name, "SELECT * FROM spent", "--format", "json")
         except DrillError:
             # A view that never answers again counts as one whose rows are missing.
             return Counter()

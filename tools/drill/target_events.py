@@ -186,9 +186,9 @@ def slow_targets(incident: Incident) -> None:
     incident.wait(slow_since + sink_backlog_seconds + 2 * TOLERANCE_SECONDS - time.monotonic())
     incident.expect_paused_sources(20)
 
-    incident.expect_takeover("a restart", lambda: rig.command("restart", delivery.name))
+    incident.expect_takeover("a restart", lambda: rig.command("start", delivery.name, "--restart"))
     (server,) = (server for server in rig.servers if server.name in delivery.status()["nodes"])
-    incident.expect_takeover("a drain", lambda: rig.command("node", "drain", server.name))
+    incident.expect_takeover("a drain", lambda: rig.command("server", "node", "drain", server.name))
     # A drained node gets no pipelines until it is restarted.
     server.terminate()
     server.start()

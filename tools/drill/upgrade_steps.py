@@ -19,13 +19,13 @@ from upgrade_load import WITH_STANDBY, Load
 SAVEPOINT = "before-upgrade"
 # Both clients must be able to run these against both kinds of node.
 COMMANDS = (
-    ["ls"],
-    ["describe", "totals"],
-    ["why", "windows"],
+    ["status"],
+    ["status", "totals"],
+    ["status", "windows", "--why"],
     ["logs", "copy"],
-    ["node", "ls"],
-    ["audit"],
-    ["query", dashboard.PIPELINE, "SELECT count(*) FROM customers"],
+    ["server", "node", "ls"],
+    ["server", "audit"],
+    ["show", "rows", dashboard.PIPELINE, "SELECT count(*) FROM customers"],
     ["submit", "windows.sql", "--dry-run"],
 )
 PROJECT = 'name = "shop"\n[pipelines.applied]\nfile = "applied.sql"\n[environments.drill]\n'
@@ -61,7 +61,7 @@ class Upgrade:
 
         for file in files:
             run(self.program, "check", file, cwd=rig.folder, env=rig.servers[0].env)
-            rig.command("savepoint", file.stem, SAVEPOINT)
+            rig.command("state", "save", file.stem, SAVEPOINT)
         on_call.wait_for_output()
         rig.command("stop", "stopped")
         del rig.outputs["stopped"]
@@ -133,7 +133,7 @@ class Upgrade:
 
     def _replace_program(self, server: Server, client: Path, on_call: OnCall) -> None:
         before = self.rig.statuses()
-        self._command(client, server, "node", "drain", server.name)
+        self._command(client, server, "server", "node", "drain", server.name)
         server.terminate()
         server.program = self.program
         server.start()
@@ -160,7 +160,7 @@ class Upgrade:
         """Runs the everyday commands, and returns an old and a new server."""
         old, new = (next(server for server in self.rig.servers if server.program == one) for one in (self.previous, self.program))
         for number, (client, server) in enumerate(product((self.previous, self.program), (old, new))):
-            for arguments in (*COMMANDS, ["savepoint", "totals", f"mixed-{self.rig.feed.last_id}-{number}"]):
+            for arguments in (*COMMANDS, ["state", "save", "totals", f"mixed-{self.rig.feed.last_id}-{number}"]):
                 try:
                     self._command(client, server, *arguments)
                 except DrillError as error:

@@ -288,7 +288,7 @@ def derived() -> list[Case]:
         writer = record("record", at=logical("long", f"timestamp-{unit}"))
         records = [encode(writer, {"at": at}, None) for at in read + refused]
         advice = "set 'avro.dialect' to 'flink' for the first, or to 'highwater' for the second"
-        reason = f"a timestamp may be in milliseconds, or in the microseconds of earlier releases: {advice}"
+        reason = f"a timestamp may be in milliseconds, or in microseconds: {advice}"
         bad = [f"{index}: {reason}" for index in range(len(read), len(records))]
         table = {"columns": "at TIMESTAMP(3) NOT NULL", "dialect": "flink"}
         return {"name": name, **table, "records": records, "rows": [{"at": at} for at in read], "bad": bad, **more}

@@ -2,7 +2,8 @@
 
     tools/foreign/confluent.py HIGHWATER BROKER REGISTRY
 
-Run it in the repository's root. BROKER is the address of an empty `highwater broker`, REGISTRY what `tools/kafka/registry.sh start` prints.
+Run it in the repository's root. BROKER is the address of an empty `highwater dev broker`, and
+REGISTRY what `tools/kafka/registry.sh start` prints.
 Nothing else is contacted: the keys of AWS are made up, and signing needs no network.
 """
 

@@ -35,7 +35,7 @@ class Rig(unittest.TestCase):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         self.name = f"t{uuid.uuid4().hex[:8]}"
         self.pipeline: subprocess.Popen[bytes] | None = None
-        broker = self.spawn("broker.log", "broker", "--listen", "127.0.0.1:0")
+        broker = self.spawn("broker.log", "dev", "broker", "--listen", "127.0.0.1:0")
         self.addCleanup(broker.wait)
         self.addCleanup(broker.kill)
         self.addCleanup(self.kill)

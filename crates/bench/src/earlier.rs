@@ -25,7 +25,7 @@ struct Median {
 }
 
 impl Earlier {
-    /// Reads a file that `highwater dev bench --json` has written.
+    /// Reads a file that `highwater dev bench --format json` has written.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if it cannot be read, or is another file.

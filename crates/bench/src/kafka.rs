@@ -55,7 +55,7 @@ impl Topics {
         let program = std::env::current_exe().map_err(failed)?;
         let mut command = Command::new(program);
         command
-            .args(["broker", "--listen", "127.0.0.1:0", "--log", "warn"])
+            .args(["dev", "broker", "--listen", "127.0.0.1:0", "--log", "warn"])
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         let mut broker = command.spawn().map_err(failed)?;

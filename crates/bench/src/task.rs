@@ -124,7 +124,7 @@ impl Task {
         let program = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
         let task = serde_json::to_string(self).map_err(|error| Error::internal(error.to_string()))?;
         let mut command = Command::new(program);
-        command.args(["bench", TASK_ARGUMENT, &task]).stdin(Stdio::null()).stdout(Stdio::piped());
+        command.args(["dev", "bench", TASK_ARGUMENT, &task]).stdin(Stdio::null()).stdout(Stdio::piped());
         let children: Vec<_> = (0..copies).map(|_| command.spawn()).collect();
         let outputs = children.into_iter().map(|child| child?.wait_with_output()).collect::<Result<Vec<_>, _>>();
         let outputs = outputs.map_err(|error| failed(error.to_string()))?;

@@ -9,7 +9,7 @@ use highwater_core::batch::{Batch, WEIGHT, batch_of, blank_column};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
-/// Its weight, which no change has. Release 0.4.0 takes the record for the deletion of a blank key.
+/// Its weight, which no change has.
 const REPLACEMENT: i64 = i64::MIN;
 
 /// The record, for a sink whose [records](crate::Staging::records) have this `schema`.

@@ -147,13 +147,11 @@ pub enum SchemaChange {
     AllowNull(String),
     /// The column is dropped. Only on the user's request.
     DropColumn(String),
-    /// The column loses its values, because the table now has a generated column of this name. It is never stored as pending, since
-    /// 0.4.0 could not read it.
+    /// The column loses its values, because the table now has a generated column of this name. It is never stored as pending.
     ClearColumn(String),
     /// Another copy of the same mirror, the target with this name, is dropped. Only on the user's request.
     DropTable(String),
-    /// The rows stay until their [replacement](crate::replacement), and need not fit the key. It is never stored as pending, since 0.4.0
-    /// could not read it.
+    /// The rows stay until their [replacement](crate::replacement), and need not fit the key. It is never stored as pending.
     ReplaceRows,
 }
 

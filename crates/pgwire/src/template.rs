@@ -14,8 +14,7 @@ use std::collections::HashMap;
 /// Limit for a query with its parameters filled in.
 const SQL_BYTES_MAX: usize = 2 << 20;
 
-/// Stands for `numeric` without a precision, for the planner. During a rolling upgrade the query may reach a process of 0.3.0, in which a
-/// plain `NUMERIC` would have no fraction.
+/// Stands for `numeric` without a precision, for the planner.
 const ANY_DECIMAL: &str = "DEC(38, 9)";
 const DECIMAL_DIGITS_MAX: usize = 38;
 

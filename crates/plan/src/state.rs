@@ -11,7 +11,7 @@ mod stored;
 pub mod tables;
 
 pub use crate::canonical::Formula;
-pub use crate::canonical::types::is_widening;
+pub use crate::canonical::types::{as_stored, exact as encode_type, is_widening};
 pub use fit::{Differences, Fit, Migration};
 pub use operators::{Columns, Declaration, Kind};
 pub use spilling::{Access, Timer};
@@ -19,7 +19,7 @@ pub use spilling::{Access, Timer};
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 
-/// The description of one step's state. The default marks a state from before 0.4.0 that has not been matched with a step.
+/// The description of one step's state. The default marks a state that was stored without one, and has not been paired with a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDescriptor {
     /// The [name](Kind::name) of the operator. It is text, so that the manifest of a later release can still be read.
@@ -75,15 +75,7 @@ impl StateDescriptor {
         Kind::named(&self.kind)
     }
 
-    /// True if a release that reads no descriptors, such as 0.3.0, must not restore this state.
-    pub fn is_needed_to_restore(&self) -> bool {
-        self.kind().is_some_and(|kind| {
-            let known = kind.version_before_descriptors();
-            self.version > known && !kind.restores(known, self.version)
-        })
-    }
-
-    /// True for a state of an earlier release about which nothing is known.
+    /// True for a state that was stored without a descriptor, and that no step has described.
     pub fn is_unknown(&self) -> bool {
         self.kind.is_empty()
     }

@@ -2,13 +2,13 @@
 
 pub mod contacts;
 pub mod decide;
-pub(crate) mod features;
 pub mod handover;
 pub(crate) mod load;
 pub mod log;
 pub mod placement;
 pub(crate) mod rebalance;
 pub mod record;
+pub(crate) mod releases;
 pub mod state;
 pub mod transitions;
 pub(crate) mod view_readers;

@@ -35,7 +35,7 @@ pub struct Arguments {
     #[arg(long, value_name = "NAME", requires = "connect", conflicts_with = "server")]
     context: Option<String>,
     /// Output format
-    #[arg(long, alias = "output", value_enum, default_value_t = Output::Text)]
+    #[arg(long, value_enum, default_value_t = Output::Text)]
     format: Output,
 }
 

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// Arguments of `diff`.
+/// Arguments of `show diff`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// The current pipeline: its file, or its name on a server

@@ -2,15 +2,14 @@
 
 use super::definition::Definition;
 use super::plan_format::Format;
-use crate::cli::remote::client::{Output, ServerArguments, only_as_output};
+use crate::cli::remote::client::ServerChoice;
 use crate::cli::{print_data, print_line};
 use clap::{Args, ValueEnum};
 use highwater_core::error::Result;
 use highwater_plan::Connectors;
 
-/// Arguments of `explain`.
+/// Arguments of `show plan`.
 #[derive(Debug, Args)]
-#[command(mut_arg("output", only_as_output))]
 pub struct Arguments {
     #[command(flatten)]
     definition: Definition,
@@ -18,14 +17,14 @@ pub struct Arguments {
     #[arg(long, value_enum, default_value_t = Format::Text)]
     format: Format,
     #[command(flatten)]
-    server: ServerArguments,
+    server: ServerChoice,
 }
 
 /// Prints the plan. A name without a file is that of a pipeline on a server.
 pub fn explain(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     let Arguments { definition, server, .. } = arguments;
-    let format = if server.output == Output::Json { Format::Json } else { arguments.format };
-    let explained = match server.pipeline_named(&definition.file, &definition.set)? {
+    let format = arguments.format;
+    let explained = match server.for_text().pipeline_named(&definition.file, &definition.set)? {
         Some((client, name)) => {
             let value = format.to_possible_value().filter(|_| format != Format::Text);
             let query = value.map(|value| ("format", value.get_name().to_owned()));

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Interval at which the end of a repair is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Arguments of `reconcile`.
+/// Arguments of `state reconcile`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]

@@ -5,7 +5,7 @@ mod as_test;
 
 use super::definition::{Definition, Planned};
 use crate::cli::print_note;
-use crate::cli::remote::client::{Output, ServerArguments, only_as_output};
+use crate::cli::remote::client::ServerChoice;
 use arrow::array::{ArrayRef, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use clap::{Args, ValueEnum};
@@ -32,9 +32,8 @@ use tracing::info;
 /// Pause before retrying a write to a blocked terminal.
 const FLUSH_PAUSE: Duration = Duration::from_millis(1);
 
-/// Arguments of `replay`.
+/// Arguments of `state replay`.
 #[derive(Debug, Args)]
-#[command(mut_arg("output", only_as_output))]
 pub struct Arguments {
     #[command(flatten)]
     definition: Definition,
@@ -58,7 +57,7 @@ pub struct Arguments {
     #[arg(long, short, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: u16,
     #[command(flatten)]
-    server: ServerArguments,
+    server: ServerChoice,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -108,7 +107,7 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let context = Context { embedded_broker: None, clock: Arc::clone(&clock), workers: 1 };
-    let format = if arguments.server.output == Output::Json { Some(Format::Json) } else { arguments.format };
+    let format = arguments.format;
     let mut printers: BTreeMap<usize, Printer> = BTreeMap::new();
     for table in &selected_tables {
         printers.insert(*table, Printer::new(&tables[*table], selected_tables.len() > 1, format, &context)?);
@@ -148,7 +147,8 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
 
 /// Plans the definition. If it names no checkpoint store, and a server has its pipeline, it gets the store and the settings that it has there.
 fn planned_with_store(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Planned> {
-    let Arguments { definition, server, .. } = arguments;
+    let definition = &arguments.definition;
+    let server = arguments.server.for_text();
     if let Some((client, name)) = server.pipeline_named(&definition.file, &[])? {
         let details: Details = client.get(&["pipelines", &name])?;
         let file = details.present_version().map_or("FILE", |version| &version.file);

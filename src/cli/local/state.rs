@@ -48,9 +48,6 @@ struct Place {
     /// Override a setting of FILE, like `SET 'KEY' = 'VALUE'`
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_value)]
     set: Vec<(String, String)>,
-    /// The earlier spelling of `--format json`
-    #[arg(long, hide = true)]
-    json: bool,
     #[command(flatten)]
     server: ServerArguments,
 }
@@ -116,7 +113,7 @@ fn has_state(path: &Path) -> bool {
 
 impl Place {
     fn wants_json(&self) -> bool {
-        self.json || self.server.output == Output::Json
+        self.server.output == Output::Json
     }
 
     /// Opens the store of the pipeline.
@@ -502,7 +499,7 @@ fn describe_columns(descriptor: &StateDescriptor) -> String {
     columns.collect::<Vec<_>>().join(", ")
 }
 
-/// The descriptor for `state show --json`. Null for a checkpoint of 0.3.0 or earlier, which has none.
+/// The descriptor for `state show --format json`. Null if the checkpoint has none.
 fn descriptor_json(descriptor: &StateDescriptor) -> Value {
     if descriptor.is_unknown() {
         return Value::Null;
@@ -538,7 +535,6 @@ fn show_json(store: &Store, manifest: &Manifest) -> Value {
     let steps = manifest.steps.iter().map(|step| {
         json!({
             "step": step.name,
-            "identity": step.identity,
             "descriptor": descriptor_json(&step.descriptor),
             "watermark": step.watermark.to_string(),
             "tables": tables(&step.name),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::path::Path;
 
-/// Arguments of `tables`.
+/// Arguments of `show tables`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -32,7 +32,7 @@ enum TablesFormat {
     Sql,
 }
 
-/// Arguments of `functions`.
+/// Arguments of `show functions`.
 #[derive(Debug, Args)]
 pub struct FunctionArguments {
     /// Part of a function name, or a pattern with `*`, such as `date` or `array_*`. If no name matches, the descriptions are searched. Pass a

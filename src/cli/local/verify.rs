@@ -57,7 +57,7 @@ const LONG_FREEZE: Duration = Duration::from_secs(4);
 /// Time without a heartbeat after which a process of a trial counts as lost.
 const PEER_TIMEOUT: &str = "2s";
 
-/// Arguments of `verify`.
+/// Arguments of `dev verify`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]

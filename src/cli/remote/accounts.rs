@@ -1,4 +1,4 @@
-//! The accounts of a pipeline's rows, as `describe` prints them.
+//! The accounts of a pipeline's rows, as `status NAME` prints them.
 
 use crate::cli::local::run::progress::{count, short_duration};
 use crate::cli::local::tables::table;

@@ -11,7 +11,7 @@ use highwater_core::error::{Error, Result};
 use serde_json::json;
 use std::path::PathBuf;
 
-/// Arguments of `context`.
+/// Arguments of `server context`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -23,7 +23,7 @@ enum Command {
     /// List the contexts
     Ls {
         /// Output format
-        #[arg(long = "format", alias = "output", value_enum, default_value_t = Output::Text, value_name = "FORMAT")]
+        #[arg(long = "format", value_enum, default_value_t = Output::Text, value_name = "FORMAT")]
         output: Output,
     },
     /// Create or update a context, which is a name for a server

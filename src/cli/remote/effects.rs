@@ -62,11 +62,8 @@ pub(super) fn dry_run_text(dry_run: &DryRun) -> String {
     let DryRun { name, checkpoint, effects, new, dropped, .. } = dry_run;
     let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
     let mut rows = rows_by_output(effects);
-    if effects.is_empty() {
-        rows = rows_by_step(dry_run);
-    }
     // only with --reprocess is a step both dropped and new
-    if !effects.is_empty() && dropped.iter().any(|state| new.contains(state)) {
+    if dropped.iter().any(|state| new.contains(state)) {
         rows.push(("dropped", "all state".to_owned(), Vec::new()));
     } else {
         rows.extend(dropped.iter().map(|state| ("dropped", state.clone(), Vec::new())));
@@ -108,15 +105,4 @@ fn table_of(rows: Vec<Row>) -> String {
         text.extend(notes.iter().map(|note| format!("\n  {:width$}   {note}", "")));
     }
     text
-}
-
-/// The rows for a server of 0.3.0 or earlier, which reports only steps.
-fn rows_by_step(DryRun { kept, new, pasts, outdated, .. }: &DryRun) -> Vec<Row> {
-    let steps: BTreeSet<&String> = kept.iter().chain(new).chain(pasts.keys()).chain(outdated.keys()).collect();
-    let row = |step: &String| {
-        let verdict = [("kept", kept), ("new", new)].into_iter().find(|(_, steps)| steps.contains(step));
-        let notes = pasts.get(step).into_iter().chain(outdated.get(step)).cloned().collect();
-        (verdict.map_or("writes", |(verdict, _)| verdict), step.clone(), notes)
-    };
-    steps.into_iter().map(row).collect()
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Interval at which a draining node is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Arguments of `node`.
+/// Arguments of `server node`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(subcommand)]

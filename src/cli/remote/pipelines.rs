@@ -1,7 +1,7 @@
-//! Commands about pipelines of a server: `ls`, `describe`, `logs`, `start`, `restart`, `rm`, `audit`, and `stop` by name.
+//! Commands about pipelines of a server: `status`, `logs`, `start`, `rm`, `server audit`, and `stop` by name.
 
 use super::accounts::tables_text;
-use super::client::{Client, OLDER_SERVER, ServerArguments};
+use super::client::{Client, ServerArguments};
 use super::effects::warn_of_outdated;
 use crate::cli::local::run::progress::waiting_rows_text;
 use crate::cli::local::tables::{Table, table};
@@ -27,7 +27,7 @@ use serde::Serialize;
 use serde_json::json;
 use std::time::Duration;
 
-/// Time for which `ls` and `describe` wait for the processes of a pipeline.
+/// Time for which `status` waits for the processes of a pipeline.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval at which a stopping pipeline is polled.
@@ -100,7 +100,7 @@ impl FirstStartArguments {
     }
 }
 
-/// Arguments of `ls` and `audit`.
+/// Arguments of `status` without a name, and of `server audit`.
 #[derive(Debug, Args)]
 pub struct ListArguments {
     #[command(flatten)]
@@ -267,7 +267,7 @@ fn error_report(problem: &Problem, name: &str) -> String {
     report(&problem.clone().into_error().within(name), crate::cli::colour()).trim_end().to_owned()
 }
 
-/// The output of `describe`.
+/// The output of `status NAME`.
 #[derive(Serialize)]
 struct Description<'a> {
     #[serde(flatten)]
@@ -387,7 +387,7 @@ pub fn request_repair(client: &Client, name: &str, request: &RepairRequest) -> R
 }
 
 /// Stops a pipeline and starts it again.
-pub fn restart(arguments: &PipelineArguments) -> Result<()> {
+fn restart(arguments: &PipelineArguments) -> Result<()> {
     let client = arguments.server.client()?;
     let summary: Summary = client.send(Method::POST, &["pipelines", &arguments.name, "restart"], &json!({}))?;
     client.show(&summary, headline)
@@ -403,12 +403,6 @@ pub fn remove(arguments: &RemoveArguments) -> Result<()> {
         folder_of(&details)
     );
     if arguments.drop_state {
-        // a server that cannot remove state is found out before the pipeline is stopped
-        if let Err(error) = client.text(&["pipelines", name, "state"], &[])
-            && error.advice() == Some(OLDER_SERVER)
-        {
-            return Err(error);
-        }
         if !has_ended(&details.summary) {
             stop_and_wait(&client, name, &StopOptions::default(), STOP_TIMEOUT)?;
         }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::io::Write;
 
-/// Arguments of `query`.
+/// Arguments of `show rows`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]

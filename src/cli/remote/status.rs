@@ -19,7 +19,7 @@ pub struct Arguments {
     #[arg(long, conflicts_with_all = ["name", "why"])]
     watch: bool,
     /// Refresh interval of --watch
-    #[arg(long, value_name = "DURATION", default_value = top::INTERVAL, requires = "watch", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", requires = "watch", value_parser = humantime::parse_duration)]
     interval: Duration,
     #[command(flatten)]
     server: ServerArguments,
@@ -31,7 +31,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
     match name {
         Some(name) if why => why::run(&PipelineArguments { name, server }),
         Some(name) => pipelines::describe(&PipelineArguments { name, server }),
-        None if watch => top::run(&top::Arguments { interval, server }),
+        None if watch => top::run(&server, interval),
         None => pipelines::list(&ListArguments { server }),
     }
 }

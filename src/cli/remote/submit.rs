@@ -25,7 +25,6 @@ use highwater_server::model::view::{Details, Status, Summary};
 use highwater_sql::{self as sql, Outline, Text, graph};
 use reqwest::Method;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::path::Path;
 use std::time::Duration;
 
@@ -34,9 +33,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time after the first checkpoint for which `--wait` waits for sinks that have no rows of the version yet.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The words with which servers of early releases refuse a submission that has files.
-const REFUSALS_OF_FILES: [&str; 2] = ["unknown field `files`", "at most 4 MiB"];
 
 /// Arguments of `submit`.
 #[derive(Debug, Args)]
@@ -159,7 +155,7 @@ pub fn deploy(
     if arguments.dry_run {
         let name = name.map(|name| ("name", name.to_owned()));
         let effect: DryRun =
-            send(client, Method::POST, &["dry-run"], name.as_slice(), submission).inspect_err(note_missing)?;
+            client.send_with(Method::POST, &["dry-run"], name.as_slice(), &submission).inspect_err(note_missing)?;
         client.show(&Report { answer: &effect, project_files }, |_| dry_run_text(&effect))?;
         effect.warnings.iter().for_each(|warning| print_wrapped(&format!("warning: {warning}")));
         if effect.refusal.is_none() {
@@ -168,8 +164,10 @@ pub fn deploy(
         return effect.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()));
     }
     let mut summary: Summary = match name {
-        Some(name) => send(client, Method::PUT, &["pipelines", name], &[], submission).inspect_err(note_missing)?,
-        None => send(client, Method::POST, &["pipelines"], &[], submission).inspect_err(note_missing)?,
+        Some(name) => {
+            client.send_with(Method::PUT, &["pipelines", name], &[], &submission).inspect_err(note_missing)?
+        }
+        None => client.send_with(Method::POST, &["pipelines"], &[], &submission).inspect_err(note_missing)?,
     };
     summary.warnings.iter().for_each(|warning| print_wrapped(&format!("warning: {warning}")));
     if !missing.is_empty() {
@@ -274,37 +272,6 @@ fn prepare(client: &Client, Definition { file, set }: &Definition) -> Result<(Su
         ..Submission::default()
     };
     Ok((submission, LocalFiles { project: paths.unwrap_or_default(), missing: parts.missing }))
-}
-
-/// Sends `submission`; again without its files, or without `undo`, if the server is too old for them.
-fn send<T: DeserializeOwned>(
-    client: &Client,
-    method: Method,
-    path: &[&str],
-    query: &[(&str, String)],
-    mut submission: Submission,
-) -> Result<T> {
-    match client.send_with(method.clone(), path, query, &submission) {
-        Err(error) if !submission.files.is_empty() && REFUSALS_OF_FILES.iter().any(|refusal| says(&error, refusal)) => {
-            print_note(
-                "note: this server is older, and reads included files, functions and descriptors from its own disk",
-            );
-            submission.files.clear();
-            send(client, method, path, query, submission)
-        }
-        Err(error) if submission.first_start.undo && says(&error, "unknown field `undo`") => {
-            print_wrapped(
-                "note: this server is older, so the version resumes from the latest checkpoint, and nothing is undone",
-            );
-            submission.first_start.undo = false;
-            send(client, method, path, query, submission)
-        }
-        response => response,
-    }
-}
-
-fn says(error: &Error, words: &str) -> bool {
-    error.message().contains(words) || error.advice().is_some_and(|advice| advice.contains(words))
 }
 
 /// The progress of a handover, or the reason why there is none.

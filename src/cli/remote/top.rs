@@ -4,7 +4,6 @@ use super::client::{Client, Output, ServerArguments};
 use crate::cli::local::run::progress::{NOTABLE_WAIT_SECONDS, short, short_duration};
 use crate::cli::print_line;
 use crate::cli::wrapping::wrap;
-use clap::Args;
 use highwater_core::error::Result;
 use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, SystemClock};
@@ -27,19 +26,6 @@ const NAME_MIN: usize = 8;
 
 /// Number of sinks that are listed below a pipeline.
 const SINKS_MAX: usize = 3;
-
-/// Default interval at which the table is refreshed.
-pub(super) const INTERVAL: &str = "2s";
-
-/// Arguments of `top`.
-#[derive(Debug, Args)]
-pub struct Arguments {
-    /// Refresh interval
-    #[arg(long, value_name = "DURATION", default_value = INTERVAL, value_parser = humantime::parse_duration)]
-    pub(super) interval: Duration,
-    #[command(flatten)]
-    pub(super) server: ServerArguments,
-}
 
 /// Metrics of a pipeline at one point in time. Unknown values are null.
 #[derive(Debug, Serialize)]
@@ -78,16 +64,16 @@ struct DeliverySample {
 type Snapshots = BTreeMap<String, (Duration, Live)>;
 
 /// Shows the pipelines until interrupted; only once if the output is not interactive.
-pub fn run(arguments: &Arguments) -> Result<()> {
-    let (client, clock) = (arguments.server.client()?, SystemClock::default());
+pub fn run(server: &ServerArguments, interval: Duration) -> Result<()> {
+    let (client, clock) = (server.client()?, SystemClock::default());
     let mut snapshots = Snapshots::new();
     sample_all(&client, &clock, &mut snapshots)?;
-    if arguments.server.output == Output::Json || !std::io::stdout().is_terminal() {
+    if server.output == Output::Json || !std::io::stdout().is_terminal() {
         clock.sleep(SAMPLE_INTERVAL);
         let samples = sample_all(&client, &clock, &mut snapshots)?;
         return client.show(&samples, |samples| table(samples, PIPED_SIZE));
     }
-    clock.sleep(SAMPLE_INTERVAL.min(arguments.interval));
+    clock.sleep(SAMPLE_INTERVAL.min(interval));
     loop {
         let samples = sample_all(&client, &clock, &mut snapshots)?;
         let text = table(&samples, crossterm::terminal::size().unwrap_or((80, 24)));
@@ -98,7 +84,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             return print_line("");
         }
         drop(out);
-        clock.sleep(arguments.interval);
+        clock.sleep(interval);
     }
 }
 

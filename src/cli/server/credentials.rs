@@ -10,7 +10,7 @@ use highwater_server::tokens::{self, Principal, Role};
 use serde_json::json;
 use std::path::PathBuf;
 
-/// Arguments of `certs`.
+/// Arguments of `server certs`.
 #[derive(Debug, Args)]
 pub struct CertsArguments {
     /// A node with the DNS names and IP addresses by which it is reached, such as a=a.example.com,10.0.0.1
@@ -27,7 +27,7 @@ pub struct CertsArguments {
     format: Output,
 }
 
-/// Arguments of `token`.
+/// Arguments of `server token`.
 #[derive(Debug, Args)]
 pub struct TokenArguments {
     /// Name of the person or program, as shown in the audit log

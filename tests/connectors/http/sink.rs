@@ -5,9 +5,9 @@ use crate::runs::{CHECKPOINTS, INPUT, Run, assert_says, eventually, orders, sort
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use highwater::connector::Context;
 use highwater::connector::builtin::Builtin;
-use highwater::plan::Action;
 use highwater::sql;
 use highwater::time::Clock;
+use highwater_plan::Action;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -324,7 +324,8 @@ fn rows_are_batched_and_changes_are_sent_in_debeziums_format() {
 #[test]
 fn the_benchmark_sends_the_same_rows_as_its_bare_client() {
     let service = Service::start(|_, _| 200);
-    let arguments = ["bench", "connectors", "--rows", "20", "--runs", "1", "--json", "--sink", &service.url];
+    let arguments =
+        ["dev", "bench", "connectors", "--rows", "20", "--runs", "1", "--format", "json", "--sink", &service.url];
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_highwater")).args(arguments).output().unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["connector"], "http");
     let bodies = service.bodies();

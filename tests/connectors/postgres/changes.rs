@@ -3,7 +3,7 @@
 use super::source::server;
 use crate::support::postgres::sql;
 use crate::support::sources::{Program, folder_with};
-use highwater::checkpoint::store::Store;
+use highwater_checkpoint::store::Store;
 use nix::sys::signal::Signal;
 use std::sync::mpsc::{TryRecvError, channel};
 
@@ -195,7 +195,7 @@ fn verify_finds_nothing_lost_in_a_slot_or_a_snapshot() {
         );
         let folder = windows(&url, &more);
         let arguments = format!(
-            "verify pipeline.sql --kills {kills} --seed 1 --rows-per-second 8000 --set checkpoint_interval=200ms"
+            "dev verify pipeline.sql --kills {kills} --seed 1 --rows-per-second 8000 --set checkpoint_interval=200ms"
         );
         let mut verify = Program::start(folder.path(), &arguments, None);
         assert!(verify.wait().success() && verify.log().contains(" 200 "));
@@ -208,7 +208,7 @@ fn the_benchmark_cleans_up() {
     let url = database("measured", "SELECT");
     let folder = folder_with("");
     let mut bench =
-        Program::start(folder.path(), &format!("bench change-stream --postgres {url} --rows 2500 --runs 1"), None);
+        Program::start(folder.path(), &format!("dev bench change-stream --postgres {url} --rows 2500 --runs 1"), None);
     assert!(
         bench.wait().success() && ["of pg_recvlogical's", "of COPY's"].iter().all(|limit| bench.log().contains(limit))
     );

@@ -4,7 +4,8 @@ use super::changes::database;
 use super::writers::begin_as_released;
 use crate::support::postgres::{Server, sql};
 use crate::support::sources::{Program, folder_with, source};
-use highwater::connector::{Release, SplitStart};
+use highwater::connector::SplitStart;
+use highwater_connector::Release;
 use std::fs;
 use std::path::Path;
 
@@ -76,7 +77,7 @@ fn a_table_that_leaves_loses_slot_and_publication_once_the_old_definition_cannot
     run(folder, &[&renamed]);
     assert_eq!(reserved(&url), ["v"]);
 
-    command(folder, "savepoint pipeline.sql kept");
+    command(folder, "state save pipeline.sql kept");
     assert!(run(folder, &[GENERATED]).contains("savepoint kept needs it"));
     assert_eq!(reserved(&url), ["v"]);
     command(folder, "state rm pipeline.sql --savepoint kept");

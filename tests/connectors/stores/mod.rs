@@ -191,7 +191,7 @@ fn random() -> (u64, StdRng) {
 fn highwater(verb: &str, sql: &str, folder: &Path) -> Command {
     std::fs::write(folder.join("pipeline.sql"), sql).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
-    command.args([verb, "pipeline.sql"]).current_dir(folder).env_clear();
+    command.args(verb.split(' ')).arg("pipeline.sql").current_dir(folder).env_clear();
     command
 }
 

@@ -50,7 +50,7 @@ fn the_delta_table_of_a_killed_pipeline_is_that_of_an_undisturbed_one() {
     let orders = |line: &String| serde_json::from_str::<serde_json::Value>(line).unwrap()["orders"].as_i64().unwrap();
     assert_eq!(expected.iter().map(orders).sum::<i64>(), 20_000);
     assert!(written(server::s3(), 6) == expected);
-    let plan = succeed(&mut highwater("explain", DELTA, folder.path()));
+    let plan = succeed(&mut highwater("show plan", DELTA, folder.path()));
     assert!(plan.contains("commits with a txn marker"), "{plan}");
 }
 
@@ -62,7 +62,7 @@ fn verify_passes_from_delta_to_delta() {
     let (from, to) = (server::local(&folder).delta(), server::local(&folder).delta());
     from.with("partition.by", "kind").write(0..20_000).unwrap();
     let sql = format!("CREATE TABLE a WITH ({}); CREATE TABLE b WITH ({}) AS SELECT * FROM a;", from.sql(), to.sql());
-    succeed(highwater("verify", &sql, folder.path()).args(["--kills", "4", "--dir", "trial"]));
+    succeed(highwater("dev verify", &sql, folder.path()).args(["--kills", "4", "--dir", "trial"]));
     let logs = glob::glob(&format!("{}/trial/**/b/_delta_log", folder.path().display())).unwrap();
     assert_eq!(logs.count(), 1, "the trial has not written a Delta table");
 }

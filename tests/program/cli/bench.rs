@@ -1,12 +1,15 @@
-//! `highwater bench` as a user calls it: what it says is JSON, complete, and checked against the hand-written counts.
+//! `highwater dev bench` as a user calls it: what it says is JSON, complete, and checked against the hand-written counts.
 
 use highwater_testkit::depth;
 use serde_json::Value;
 use std::process::Command;
 
 fn bench(arguments: &[&str]) -> Vec<Value> {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_highwater")).arg("bench").args(arguments).arg("--json").output().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_highwater"))
+        .args(["dev", "bench", "--format", "json"])
+        .args(arguments)
+        .output()
+        .unwrap();
     let (said, complained) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{arguments:?}: {complained}");
     said.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"))).collect()
@@ -19,7 +22,7 @@ fn number(value: &Value, path: &str) -> f64 {
 fn assert_can_be_compared_with(results: &Value) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, results.to_string()).unwrap();
-    highwater::bench::Earlier::read(file.path()).expect("--against takes what --json has written");
+    highwater_bench::Earlier::read(file.path()).expect("--against takes what --format json has written");
 }
 
 #[test]
@@ -83,7 +86,8 @@ fn results_are_compared_with_those_of_an_earlier_run() {
     assert_eq!(now[1].get("of_earlier"), None, "there was no run on two workers");
 
     std::fs::write(file, "{}").unwrap();
-    let refused = Command::new(env!("CARGO_BIN_EXE_highwater")).args(["bench", "windowed", "--against", file]).output();
+    let refused =
+        Command::new(env!("CARGO_BIN_EXE_highwater")).args(["dev", "bench", "windowed", "--against", file]).output();
     let refused = refused.unwrap();
     let complaint = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(2), "{complaint}");
@@ -172,7 +176,7 @@ fn each_step_of_each_format_is_measured() {
 
 #[test]
 fn the_table_fits_into_100_columns() {
-    let arguments = ["bench", "word-count", "kafka", "--rows", "2000", "--distinct", "1000000", "--runs", "1"];
+    let arguments = ["dev", "bench", "word-count", "kafka", "--rows", "2000", "--distinct", "1000000", "--runs", "1"];
     let output = Command::new(env!("CARGO_BIN_EXE_highwater")).args(arguments).output().unwrap();
     let table = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && table.contains("librdkafka"), "{table}");
@@ -181,7 +185,7 @@ fn the_table_fits_into_100_columns() {
 
 #[test]
 fn an_unknown_workload_is_refused() {
-    let output = Command::new(env!("CARGO_BIN_EXE_highwater")).args(["bench", "word-cuont"]).output().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_highwater")).args(["dev", "bench", "word-cuont"]).output().unwrap();
     assert_eq!(output.status.code(), Some(2));
 }
 

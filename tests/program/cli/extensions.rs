@@ -262,7 +262,7 @@ fn a_program_with_parts_of_its_own_has_the_whole_command_line() {
             );
         }
     }
-    let explain = |file: &str| run(&["explain", file]).1;
+    let explain = |file: &str| run(&["show", "plan", file]).1;
     let plan = explain("examples/extensions/totals.sql");
     assert_eq!(plan, explain("examples/extensions/totals.yaml"));
     assert!(
@@ -273,17 +273,17 @@ fn a_program_with_parts_of_its_own_has_the_whole_command_line() {
 
 #[test]
 fn a_program_lists_and_tries_its_own_parts() {
-    let (code, out, err) = run(&["functions", "initials"]);
+    let (code, out, err) = run(&["show", "functions", "initials"]);
     assert!(code == Some(0) && out.contains("initials(STRING) STRING"), "{out}{err}");
-    let (code, out, err) = run(&["functions", "spread"]);
+    let (code, out, err) = run(&["show", "functions", "spread"]);
     assert!(code == Some(0) && out.contains("aggregate  spread(BIGINT) BIGINT"), "{out}{err}");
     let (code, out, err) = run(&["run", "examples/extensions/spreads.sql", "--workers", "3", "--no-progress"]);
     let mut lines: Vec<&str> = out.lines().collect();
     lines.sort_unstable();
     assert_eq!((code, lines.as_slice()), (Some(0), &["> others 19", "> threes 15"][..]), "{err}");
-    let (code, out, err) = run(&["functions", "totals", "--format", "json"]);
+    let (code, out, err) = run(&["show", "functions", "totals", "--format", "json"]);
     assert!(code == Some(0) && out.contains("\"kind\": \"operator\""), "{out}{err}");
-    let (code, out, err) = run(&["tables", "examples/extensions/totals.yaml"]);
+    let (code, out, err) = run(&["show", "tables", "examples/extensions/totals.yaml"]);
     let headlines: Vec<&str> = out.lines().filter(|line| line.contains(" · ")).collect();
     assert_eq!(
         headlines,

@@ -1,6 +1,6 @@
 //! The program as people run it: on threads, on processes, on a list of hosts; ended by its input, by signals, by force.
 
-use highwater::runtime::mesh::{SECRET_ENV, Secret};
+use highwater_runtime::mesh::{SECRET_ENV, Secret};
 use highwater_testkit::reserved_address;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
@@ -283,7 +283,7 @@ fn hosts_that_see_other_sizes_agree_on_the_join_order_but_not_on_another_query()
     for (name, rows) in [("small", 100), ("medium", 2000), ("large", 9000)] {
         fs::write(place.path(name), numbers(rows)).unwrap();
     }
-    assert_ne!(place.run(&["explain", "first.sql"]).1, place.run(&["explain", "grown.sql"]).1);
+    assert_ne!(place.run(&["show", "plan", "first.sql"]).1, place.run(&["show", "plan", "grown.sql"]).1);
     let secret = Secret::generate().unwrap();
     let run_beside = |second: &'static str| {
         fs::write(place.path("hosts"), free_hosts(2)).unwrap();
@@ -329,7 +329,7 @@ fn recompute_orders_the_joins_of_keyed_tables_again() {
     assert_eq!(killed.current_dir(&place.0).output().unwrap().status.code(), None);
 
     fs::write(place.path("p.sql"), hinted.replace("/*+ JOIN_FIXED_ORDER() */", "")).unwrap();
-    let has_written_order = || place.run(&["explain", "p.sql"]).1.contains("many-to-many");
+    let has_written_order = || place.run(&["show", "plan", "p.sql"]).1.contains("many-to-many");
     assert!(has_written_order());
     let (code, out, err) = place.run(&["run", "p.sql", "--recompute"]);
     assert!(code == 0 && out.trim_end().ends_with("[1770]"), "{out}{err}");
@@ -611,7 +611,7 @@ sinks: [{ name: shown, from: numbers, connector: print }]",
         (&["run", "b.sql"][..], "a.sql"),
         (&["run", "c.yaml"], "a.sql"),
         (&["stop", "b.sql"], "a.sql"),
-        (&["replay", "b.sql"], "a.sql"),
+        (&["state", "replay", "b.sql"], "a.sql"),
         (&["state", "ls", "b.sql"], "a.sql"),
         (&["run", "copy/a.sql"], &copied),
     ] {

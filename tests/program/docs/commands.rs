@@ -1,8 +1,6 @@
 //! The command reference matches the output of `--help`, and all commands follow the conventions in its introduction.
 
 use super::references::{check_page, escape};
-use crate::support::documents::root;
-use std::fs;
 use std::process::{Command, Output};
 
 const PAGE: &str = "docs/reference/commands.md";
@@ -182,33 +180,5 @@ fn every_command_that_prints_data_takes_format_json() {
         let command = help.command.as_str();
         let is_accepted = call(&format!("{command} --format json --help")).status.success();
         assert_eq!(is_accepted, !WITHOUT_DATA.contains(&command), "{command}");
-        let earlier = help.flags().into_iter().find(|(name, _)| name == "--json" || name.starts_with("--output"));
-        assert_eq!(earlier, None, "{command} shows an earlier spelling");
-    }
-}
-
-#[test]
-fn earlier_names_are_hidden_and_lead_to_their_new_forms() {
-    let page = fs::read_to_string(root().join(PAGE)).unwrap();
-    let rows = page.split("<!-- generated -->").next().unwrap().lines();
-    let mut names = Vec::new();
-    for (earlier, now) in rows.filter_map(|row| row.strip_prefix("| `")?.strip_suffix("` |")?.split_once("` | `")) {
-        // A row may list several names that have moved below one command, as in `dev …`.
-        names.extend(earlier.split("`, `").map(|name| (name, now.replace('…', name))));
-    }
-    assert_eq!(names.len(), 23);
-    let program = Help::of("");
-    let completions = String::from_utf8(call("dev completions bash").stdout).unwrap();
-    assert!(completions.contains("highwater,status)"));
-
-    for (earlier, now) in names {
-        let name = earlier.split(' ').next().unwrap();
-        assert!(program.entries().all(|(listed, _)| listed != name), "{name} is listed");
-        assert!(!completions.contains(&format!("highwater,{name})")), "{name} is completed");
-        let (old, new) = (Help::of(name), Help::of(&now));
-        assert_eq!(old.about, format!("The earlier name of `highwater {now}`"));
-        for (flag, _) in old.flags().into_iter().filter(|(flag, _)| flag.starts_with('-')) {
-            assert!(new.entries().any(|(other, _)| other == flag), "{now} lacks {flag}");
-        }
     }
 }

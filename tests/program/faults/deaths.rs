@@ -303,7 +303,7 @@ fn other_numbers_of_workers_with_a_kill_in_each_stretch_say_the_same() {
         assert!(err.contains("a new generation starts"), "{shape:?}: {err}");
     }
     see_through(&job, job.start(&["--workers", "3"], &[]), feed.end(), "rescaled");
-    let (code, out, _) = job.tell(&["state", "ls", "pipeline.sql", "--json"]);
+    let (code, out, _) = job.tell(&["state", "ls", "pipeline.sql", "--format", "json"]);
     assert_eq!(code, 0, "{out}");
 }
 

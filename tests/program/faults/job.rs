@@ -481,7 +481,7 @@ impl DevBroker {
 
     fn spawn(dir: &TempDir, listen: &str) -> (Child, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
-        command.args(["broker", "--listen", listen, "--dir"]).arg(dir.path()).stdin(Stdio::null());
+        command.args(["dev", "broker", "--listen", listen, "--dir"]).arg(dir.path()).stdin(Stdio::null());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut line = String::new();
         std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut line).unwrap();

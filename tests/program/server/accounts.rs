@@ -58,10 +58,10 @@ fn rows_wait_until_their_target_has_taken_or_refused_them() {
     machine.append(0..5);
     machine.submit("copy", &definition(&listener), &["--processes", "2", "--skip-refused"]);
 
-    machine.wait_for_line(&["describe", "copy"], "hook 0 0 5 *s");
-    machine.wait_for_line(&["describe", "copy"], "numbers 5 0 1");
-    machine.wait_for_line(&["ls"], "copy: sink hook is * behind: * for its target");
-    machine.wait_for_line(&["top"], "→ hook 0 5 *s");
+    machine.wait_for_line(&["status", "copy"], "hook 0 0 5 *s");
+    machine.wait_for_line(&["status", "copy"], "numbers 5 0 1");
+    machine.wait_for_line(&["status"], "copy: sink hook is * behind: * for its target");
+    machine.wait_for_line(&["status", "--watch"], "→ hook 0 5 *s");
     wait_for("overdue rows", || (machine.sink_metric("overdue_seconds") > 0.0).then_some(()));
     wait_for("metrics", || (machine.sink_metric("waiting_rows") == 5.0).then_some(()));
     assert_eq!(machine.sink_metric("delivered_rows_total"), 0.0);
@@ -71,8 +71,8 @@ fn rows_wait_until_their_target_has_taken_or_refused_them() {
     });
 
     serve(listener);
-    machine.wait_for_line(&["describe", "copy"], "hook 4 1 0");
-    machine.wait_for_line(&["ls"], "copy running * skipped_rows");
+    machine.wait_for_line(&["status", "copy"], "hook 4 1 0");
+    machine.wait_for_line(&["status"], "copy running * skipped_rows");
     let metrics = [
         "delivered_rows_total",
         "skipped_rows_total",
@@ -96,7 +96,7 @@ fn rows_in_an_open_file_wait_but_do_not_become_overdue() {
     wait_for("waiting rows that are not overdue", || {
         (machine.sink_metric("waiting_seconds") > 2.0 && machine.sink_metric("overdue_seconds") == 0.0).then_some(())
     });
-    let top: Value = machine.ask(&["top", "--output", "json"]).parse().unwrap();
+    let top: Value = machine.ask(&["status", "--watch", "--format", "json"]).parse().unwrap();
     assert_eq!((&top[0]["waiting_rows"], &top[0]["sinks"]["copies"]["waiting_rows"]), (&json!(5), &json!(5)), "{top}");
 }
 

@@ -58,7 +58,7 @@ impl Machine {
     fn wait_for_backlog(&self, rows: u64) {
         let says =
             |why: String| Vec::from_iter(why.split_whitespace()).join(" ").contains(&format!("{rows} rows wait"));
-        wait_for("backlog", || says(self.ask(&["why", "p"])).then_some(()));
+        wait_for("backlog", || says(self.ask(&["status", "p", "--why"])).then_some(()));
     }
 
     fn wait_for_attempt(&self, number: u64) {
@@ -81,7 +81,7 @@ fn each_successor_inherits_the_backlog_and_sends_it_before_newer_rows() {
     machine.wait_for_attempt(2);
     machine.append(900..920);
     machine.wait_for_backlog(920);
-    machine.ask(&["restart", "p"]);
+    machine.ask(&["start", "p", "--restart"]);
     machine.wait_for_attempt(3);
     machine.wait_for_backlog(920);
     assert!(slow.distinct() < 900);
@@ -124,7 +124,7 @@ fn a_source_pauses_while_the_backlog_is_too_long() {
     machine.append(300..400);
     std::thread::sleep(Duration::from_secs(2));
     machine.wait_for_backlog(300);
-    assert!(machine.ask(&["why", "p"]).contains("table \"numbers\" is paused until"));
+    assert!(machine.ask(&["status", "p", "--why"]).contains("table \"numbers\" is paused until"));
     service.speed_up();
     wait_for("rows", || (service.distinct() == 400).then_some(()));
     assert_eq!(service.numbers().len(), 400);

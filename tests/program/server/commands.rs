@@ -8,24 +8,24 @@ use std::fs;
 #[test]
 fn a_context_file_names_servers() {
     let (machine, closed) = (Machine::new(&[]), ClosedPort::new());
-    machine.ask(&["context", "set", "staging", &machine.address]);
-    machine.ask(&["context", "set", "gone", &format!("http://{}", closed.address)]);
-    let by_file = || machine.command(&["ls"]).env_remove("HIGHWATER_SERVER").output().unwrap().status.code();
-    machine.ask(&["context", "use", "staging"]);
+    machine.ask(&["server", "context", "set", "staging", &machine.address]);
+    machine.ask(&["server", "context", "set", "gone", &format!("http://{}", closed.address)]);
+    let by_file = || machine.command(&["status"]).env_remove("HIGHWATER_SERVER").output().unwrap().status.code();
+    machine.ask(&["server", "context", "use", "staging"]);
     assert_eq!(by_file(), Some(0));
-    machine.ask(&["context", "use", "gone"]);
+    machine.ask(&["server", "context", "use", "gone"]);
     assert_eq!(by_file(), Some(4));
     // the environment comes before the current context, and an option before both
-    machine.ask(&["ls"]);
-    assert!(machine.run(&["ls", "--context", "gone"]).2.contains(&closed.address));
+    machine.ask(&["status"]);
+    assert!(machine.run(&["status", "--context", "gone"]).2.contains(&closed.address));
 
-    let (code, _, said) = machine.run(&["context", "use", "stagign"]);
+    let (code, _, said) = machine.run(&["server", "context", "use", "stagign"]);
     assert!(code == 2 && said.contains("did you mean 'staging'?"), "{said}");
-    machine.ask(&["context", "rm", "gone"]);
-    let listed: Value = serde_json::from_str(&machine.ask(&["context", "ls", "--output", "json"])).unwrap();
+    machine.ask(&["server", "context", "rm", "gone"]);
+    let listed: Value = serde_json::from_str(&machine.ask(&["server", "context", "ls", "--format", "json"])).unwrap();
     assert!(listed["current"] == "local" && listed["contexts"]["gone"].is_null(), "{listed}");
     fs::write(machine.path("config/highwater/contexts.json"), "{\n\"curent\": 1}").unwrap();
-    let (code, _, said) = machine.run(&["ls", "--context", "staging"]);
+    let (code, _, said) = machine.run(&["status", "--context", "staging"]);
     assert!(code == 2 && said.contains("contexts.json") && said.contains("line 2"), "{said}");
 }
 
@@ -36,11 +36,11 @@ fn control_characters_of_rows_and_errors_do_not_reach_the_terminal() {
     machine.submit("cast", &cast, &[]);
     let failed = machine.wait_for_status("cast", "failed");
     assert!(failed["error"]["detail"].as_str().unwrap().contains('\x1b'), "programs get the text as it is: {failed}");
-    let commands = [&["ls"][..], &["describe", "cast"], &["why", "cast"], &["logs", "cast"]];
+    let commands = [&["status"][..], &["status", "cast"], &["status", "cast", "--why"], &["logs", "cast"]];
     for shown in commands.map(|command| machine.ask(command)).into_iter().chain([machine.said()]) {
         assert!(shown.contains("[2Jwiped") && !shown.contains('\x1b'), "{shown:?}");
     }
-    let lines = machine.ask(&["logs", "cast", "--output", "json"]);
+    let lines = machine.ask(&["logs", "cast", "--format", "json"]);
     let mut lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     assert!(lines.any(|line| line["line"].as_str().unwrap().starts_with("error: ")));
 }

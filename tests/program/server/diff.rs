@@ -34,12 +34,12 @@ fn a_change_is_seen_beforehand_and_a_new_view_has_the_whole_past() {
     machine.submit("shop", &shop(&source, 1), &["--workers", "2", "--wait"]);
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
     machine.ask(&["stop", "shop"]);
-    let (code, same, _) = machine.run(&["diff", "shop", "shop.sql"]);
+    let (code, same, _) = machine.run(&["show", "diff", "shop", "shop.sql"]);
     assert!(code == 0 && same.contains("with 4 records\nlarge: the same\ntotals: the same\n"), "{same}");
 
     let changed = shop(&source, 6) + "CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM orders;";
     fs::write(machine.path("shop.sql"), &changed).unwrap();
-    let (code, diff, error) = machine.run(&["diff", "shop", "shop.sql"]);
+    let (code, diff, error) = machine.run(&["show", "diff", "shop", "shop.sql"]);
     let expected = "\
 large: 1 row vanishes
      who  amount
@@ -69,7 +69,7 @@ note: after a submission, view \"totals\" holds results of an earlier query";
     // the epochs before the change would give the old side other totals than it has
     fs::write(machine.path("back.sql"), changed.replace(">= 6", ">= 1")).unwrap();
     machine.ask(&["stop", "shop"]);
-    let (_, back, error) = machine.run(&["diff", "shop", "back.sql", "--recompute"]);
+    let (_, back, error) = machine.run(&["show", "diff", "shop", "back.sql", "--recompute"]);
     assert!(back.contains("~  ann  200 → 205"), "{back}{error}");
 }
 
@@ -86,7 +86,7 @@ fn a_diff_does_not_replay_across_a_reprocess() {
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[227]]));
     machine.ask(&["stop", "shop"]);
     fs::write(machine.path("new.sql"), shop(&source, 6)).unwrap();
-    let (_, diff, error) = machine.run(&["diff", "shop", "new.sql", "--recompute"]);
+    let (_, diff, error) = machine.run(&["show", "diff", "shop", "new.sql", "--recompute"]);
     assert!(diff.contains("~  ann  205 → 200"), "{diff}{error}");
 }
 
@@ -102,12 +102,16 @@ fn epochs_after_a_sweep_become_a_test_that_fails_once_the_query_changes() {
     machine.append_text("in.jsonl", &(ORDERS.join("\n") + "\n").repeat(10));
     fs::write(machine.path("shop.sql"), definition(1)).unwrap();
     machine.ask(&["run", "shop.sql"]);
-    machine.ask(&["replay", "shop.sql", "--as-test", "incident.sql"]);
+    machine.ask(&["state", "replay", "shop.sql", "--as-test", "incident.sql"]);
     assert!(
         fs::read_to_string(machine.path("incident.sql")).unwrap().contains("It begins without the state of checkpoint")
     );
     machine.ask(&["test", "incident.sql"]);
-    assert_eq!(machine.run(&["replay", "shop.sql", "--as-test", "incident.sql"]).0, 2, "a file was overwritten");
+    assert_eq!(
+        machine.run(&["state", "replay", "shop.sql", "--as-test", "incident.sql"]).0,
+        2,
+        "a file was overwritten"
+    );
     fs::write(machine.path("shop.sql"), definition(6)).unwrap();
     assert_eq!(machine.run(&["test", "incident.sql"]).0, 1);
 }
@@ -119,10 +123,10 @@ fn a_replay_asks_the_server_for_the_store_of_a_file_that_names_none() {
     machine.submit("shop", &shop(source, 6), &["--set", "tick=50ms", "--wait"]);
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[120]]));
     machine.ask(&["stop", "shop"]);
-    let (code, rows, log) = machine.run(&["replay", "shop.sql", "--output", "json"]);
+    let (code, rows, log) = machine.run(&["state", "replay", "shop.sql", "--format", "json"]);
     assert!(code == 0 && rows.ends_with("\"who\":\"ann\",\"amount\":100}\n"), "{rows}{log}");
     assert!(!log.contains("rows may differ"), "{log}");
-    let (code, _, error) = machine.run(&["replay", "shop"]);
+    let (code, _, error) = machine.run(&["state", "replay", "shop"]);
     assert!(code == 2 && error.contains("highwater state replay shop.sql"), "{error}");
 }
 
@@ -137,7 +141,7 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
     let machine = Machine::new(&[("in.jsonl", "")]);
     machine.append(0..4);
     machine.submit("p", old, &["--wait"]);
-    wait_for("rows", || machine.run(&["diff", "p", "p.sql"]).1.contains("with 4 records").then_some(()));
+    wait_for("rows", || machine.run(&["show", "diff", "p", "p.sql"]).1.contains("with 4 records").then_some(()));
     for (from, to, code, expected) in [
         ("sum(n)", "sum(n * 100)", 1, "  +  600"),
         ("'a, b'", "'a', 'b'", 1, "lists: 1 row appears, 1 row vanishes"),
@@ -147,7 +151,7 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
         ("'5' SECOND", "'30' SECOND", 0, "hours: the same"),
     ] {
         fs::write(machine.path("new.sql"), old.replace(from, to)).unwrap();
-        let found = machine.run(&["diff", "p", "new.sql"]);
+        let found = machine.run(&["show", "diff", "p", "new.sql"]);
         assert!(found.0 == code && found.1.contains(expected), "{to}: {found:?}");
     }
 }
@@ -183,7 +187,7 @@ fn rows_that_come_only_from_state_do_not_test_a_change() {
     machine.ask(&["stop", "p"]);
 
     fs::write(machine.path("new.sql"), old.replace("n > 0", "n > 5")).unwrap();
-    let (code, diff, error) = machine.run(&["diff", "p", "new.sql", "--from", &checkpoint]);
+    let (code, diff, error) = machine.run(&["show", "diff", "p", "new.sql", "--from", &checkpoint]);
     let untested = |name| diff.contains(&format!("{name}: its query changes, but there were no rows to compare"));
     assert!(code == 1 && ["hours", "mixed", "shown"].into_iter().all(untested), "{diff}{error}");
     assert!(diff.contains("tested: the same") && diff.contains("seen: the same"), "{diff}");
@@ -206,7 +210,7 @@ fn only_the_submission_warns_of_outdated_windows() {
     let (_, _, warnings) = machine.run(&["submit", "p.sql", "--from-now", "--wait"]);
     assert!(warnings.contains("table \"hours\" holds results") && !warnings.contains("copies"), "{warnings}");
     assert!(warnings.contains("an empty target") && !warnings.contains("--recompute"), "{warnings}");
-    assert_eq!(machine.run(&["ls"]).2, "");
+    assert_eq!(machine.run(&["status"]).2, "");
 }
 
 #[test]
@@ -227,7 +231,7 @@ fn a_file_sink_is_renamed_while_its_pipeline_runs() {
         machine.wait_for_answer("p", "SELECT n FROM seen", json!([[count]]));
         let recorded = format!("with {count} records");
         wait_for("a checkpoint", || {
-            (name == "b" || machine.run(&["diff", "p", "p.sql"]).1.contains(&recorded)).then_some(())
+            (name == "b" || machine.run(&["show", "diff", "p", "p.sql"]).1.contains(&recorded)).then_some(())
         });
     }
     machine.ask(&["stop", "p"]);
@@ -246,7 +250,7 @@ fn outdated_views_are_reported_until_they_are_recomputed() {
     machine.submit("shop", &shop(FOLLOWED, 1), &["--wait"]);
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
     machine.ask(&["stop", "shop"]);
-    assert_eq!(machine.run(&["ls"]).2, "");
+    assert_eq!(machine.run(&["status"]).2, "");
     let changed = shop(FOLLOWED, 6) + "CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM orders;";
     fs::write(machine.path("shop.sql"), changed).unwrap();
     let expect_warnings = |machine: &Machine, command: &[&str]| {
@@ -258,24 +262,24 @@ fn outdated_views_are_reported_until_they_are_recomputed() {
     expect_warnings(&machine, &["submit", "shop.sql", "--from-now", "--dry-run"]);
     expect_warnings(&machine, &["submit", "shop.sql", "--from-now"]);
     // a diff waits for the first checkpoint of that version
-    let (_, diff, error) = machine.run(&["diff", "shop", "shop.sql", "--recompute"]);
+    let (_, diff, error) = machine.run(&["show", "diff", "shop", "shop.sql", "--recompute"]);
     assert!(diff.contains("~  ann  105 → 100") && diff.contains("~  0 → 4"), "{diff}{error}");
-    expect_warnings(&machine, &["ls"]);
+    expect_warnings(&machine, &["status"]);
 
     machine.end(Signal::SIGTERM);
     machine.start();
-    let listed: Value = serde_json::from_str(&machine.ask(&["ls", "--output", "json"])).unwrap();
+    let listed: Value = serde_json::from_str(&machine.ask(&["status", "--format", "json"])).unwrap();
     let outdated = listed[0]["outdated_outputs"].as_array().unwrap();
     let cause = |name: &str| outdated.iter().find(|output| output["name"] == name).unwrap()["cause"].clone();
     assert_eq!([cause("totals"), cause("seen")], ["earlier_query", "began_late"]);
     expect_warnings(&machine, &["submit", "shop.sql", "--wait"]);
-    expect_warnings(&machine, &["describe", "shop"]);
+    expect_warnings(&machine, &["status", "shop"]);
 
     let (code, _, notes) = machine.run(&["submit", "shop.sql", "--recompute", "--wait"]);
     let notes = Vec::from_iter(notes.lines().filter(|note| !note.starts_with("note: it keeps running")));
     assert_eq!((code, notes), (0, vec!["note: this change recomputes view \"totals\", view \"seen\""]));
     machine.wait_for_answer("shop", "SELECT max(n), sum(spent) FROM seen, totals", json!([[4, 120]]));
-    assert_eq!(machine.run(&["ls"]).2, "");
+    assert_eq!(machine.run(&["status"]).2, "");
 }
 
 #[test]
@@ -307,7 +311,8 @@ fn a_diff_reads_further_input_and_names_what_it_cannot_read() {
         (shop(FOLLOWED, 6).replace("AS spent", "AS paid"), "who  paid\n  ~  ann  105 → 100"),
     ] {
         fs::write(machine.path("new.sql"), &new).unwrap();
-        let (code, diff, error) = machine.run(&["diff", "shop", "new.sql", "--recompute", "--from", &checkpoint]);
+        let (code, diff, error) =
+            machine.run(&["show", "diff", "shop", "new.sql", "--recompute", "--from", &checkpoint]);
         assert!(code == 1 && diff.contains(expected), "{new}\n{diff}{error}");
     }
 }
@@ -325,7 +330,7 @@ fn a_webhook_does_not_keep_other_tables_from_being_replayed() {
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
     machine.ask(&["stop", "shop"]);
     fs::write(machine.path("new.sql"), definition(6)).unwrap();
-    let (_, diff, error) = machine.run(&["diff", "shop", "new.sql"]);
+    let (_, diff, error) = machine.run(&["show", "diff", "shop", "new.sql"]);
     let expected = ["calls: the same", "large: 1 row vanishes", "105 → 100", "table \"hooks\" cannot be replayed"];
     assert!(expected.iter().all(|text| diff.contains(text)), "{diff}{error}");
 }

@@ -99,7 +99,7 @@ fn a_pipeline_that_does_not_fit_twice_is_restarted() {
     machine.append(0..10);
     machine.submit("copy", &large, &["--wait"]);
     for flag in ["--dry-run", "--wait"] {
-        let answer = machine.ask(&["submit", "copy.sql", "--workers", "2", "--output", "json", flag]);
+        let answer = machine.ask(&["submit", "copy.sql", "--workers", "2", "--format", "json", flag]);
         let answer: Value = serde_json::from_str(&answer).unwrap();
         assert!(answer["restart_reason"].to_string().contains("not enough memory"), "{answer}");
     }

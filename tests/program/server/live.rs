@@ -130,17 +130,17 @@ fn a_pipeline_says_what_it_waits_for() {
     }
     assert_eq!(metrics.matches("# TYPE highwater_step_rows_out ").count(), 1, "{metrics}");
 
-    let said = machine.ask(&["why", "vanish"]);
+    let said = machine.ask(&["status", "vanish", "--why"]);
     assert!(said.contains("rows has passed") && said.contains("\n  help: "), "{said}");
-    let listed: Value = serde_json::from_str(&machine.ask(&["why", "bad", "--output", "json"])).unwrap();
+    let listed: Value = serde_json::from_str(&machine.ask(&["status", "bad", "--why", "--format", "json"])).unwrap();
     assert_eq!(listed, json!([failed]));
     machine.ask(&["stop", "vanish"]);
     assert_eq!(machine.live("vanish")["why"][0]["cause"], "stopped");
 
-    let samples: Value = serde_json::from_str(&machine.ask(&["top", "--output", "json"])).unwrap();
+    let samples: Value = serde_json::from_str(&machine.ask(&["status", "--watch", "--format", "json"])).unwrap();
     let day = samples.as_array().unwrap().iter().find(|sample| sample["name"] == "day").unwrap();
     assert!(day["rows_in"].as_f64().unwrap() > 0.0, "{samples}");
-    let table = machine.ask(&["top"]);
+    let table = machine.ask(&["status", "--watch"]);
     assert!(table.contains("bad: it has failed") && table.lines().all(|line| line.chars().count() <= 80), "{table}");
 }
 
@@ -172,7 +172,7 @@ fn a_running_pipeline_shows_how_far_it_is() {
     assert!(first.1["epoch"].as_u64() < second.1["epoch"].as_u64(), "{} {}", first.1, second.1);
 
     // epochs go on where they were, and those before are not in flight
-    machine.ask(&["restart", "copy"]);
+    machine.ask(&["start", "copy", "--restart"]);
     let again = wait_for("second process", || {
         Some(machine.live("copy")).filter(|live| live["attempt"] == 2 && live["epoch"].is_u64())
     });

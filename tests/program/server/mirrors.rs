@@ -20,9 +20,9 @@ fn a_server_names_tables_that_are_set_aside_and_repairs_copies() {
     ]);
     machine.ask(&["submit", "shop.sql"]);
     wait_for("the copy is created", || (database.sql("SELECT to_regclass('copies.t')") != "NULL").then_some(()));
-    assert_eq!(machine.ask(&["reconcile", "shop"]).trim_end(), "public.t: 2 rows, equal");
+    assert_eq!(machine.ask(&["state", "reconcile", "shop"]).trim_end(), "public.t: 2 rows, equal");
     database.sql("CREATE TABLE keyless (v text)");
-    for command in [&["why", "shop"][..], &["ls"]] {
+    for command in [&["status", "shop", "--why"][..], &["status"]] {
         wait_for("the table is named", || machine.ask(command).contains("keyless is set aside").then_some(()));
     }
     // The definition names no store, but the server has one, so the table is no reason to refuse it.
@@ -30,17 +30,19 @@ fn a_server_names_tables_that_are_set_aside_and_repairs_copies() {
     let metrics = machine.http("GET /metrics", &[], "").body;
     assert!(metrics.contains(r#"keyless",status="set_aside"} 1"#), "{metrics}");
 
-    let (code, printed, _) = machine.run(&["reconcile", "shop"]);
+    let (code, printed, _) = machine.run(&["state", "reconcile", "shop"]);
     assert!(code == 4 && printed.contains("public.t: 2 rows, equal") && printed.contains("set aside"), "{printed}");
     database.sql("UPDATE copies.t SET v = 'x' WHERE id = 2");
-    let printed = machine.ask(&["reconcile", "shop", "--table", "t", "--repair"]);
+    let printed = machine.ask(&["state", "reconcile", "shop", "--table", "t", "--repair"]);
     assert_eq!(printed.trim_end(), "public.t: 2 rows, 1 changed, repaired\n  changed  id = 2");
     assert_eq!(database.sql("TABLE copies.t ORDER BY id"), "1|a\n2|b");
 
     database.sql("DROP TABLE keyless");
-    wait_for("the table is forgotten", || (!machine.ask(&["why", "shop"]).contains("keyless")).then_some(()));
+    wait_for("the table is forgotten", || {
+        (!machine.ask(&["status", "shop", "--why"]).contains("keyless")).then_some(())
+    });
 
-    let (code, _, said) = machine.run(&["reconcile", "files.sql"]);
+    let (code, _, said) = machine.run(&["state", "reconcile", "files.sql"]);
     assert!(code == 2 && said.contains("connector 'file' cannot be compared"), "{said}");
 }
 
@@ -60,8 +62,10 @@ fn a_server_names_a_query_that_is_set_aside_and_advises_no_recomputation() {
     machine.ask(&["submit", "shop.sql", "--wait"]);
     database.sql("ALTER TABLE t DROP v; INSERT INTO t VALUES (2)");
     wait_for("the copy goes on", || (database.sql("SELECT count(*) FROM copies.t") == "2").then_some(()));
-    wait_for("the query is named", || machine.ask(&["why", "shop"]).contains("texts is set aside").then_some(()));
-    let (_, printed, said) = machine.run(&["ls"]);
+    wait_for("the query is named", || {
+        machine.ask(&["status", "shop", "--why"]).contains("texts is set aside").then_some(())
+    });
+    let (_, printed, said) = machine.run(&["status"]);
     assert!(!format!("{printed}{said}").contains("--recompute"), "{printed}{said}");
 }
 
@@ -91,7 +95,7 @@ fn a_stopped_mirror_reports_the_log_that_its_slot_holds() {
 
     machine.ask(&["stop", "shop"]);
     assert!(wait_for("the slot is measured", retained) > 0);
-    let why = machine.run(&["why", "shop"]).1;
+    let why = machine.run(&["status", "shop", "--why"]).1;
     assert!(why.contains("its replication slot highwater_shop") && why.contains("--drop-state"), "{why}");
 
     machine.ask(&["start", "shop"]);

@@ -161,7 +161,7 @@ impl Trial {
             assert!(
                 !has_failed && start.elapsed() < PATIENCE,
                 "{when}, these rows are surplus (+) or missing (-): {wrong:#?}\n{}\n{}",
-                self.machine.ask(&["describe", "shop"]),
+                self.machine.ask(&["status", "shop"]),
                 self.machine.ask(&["logs", "shop"])
             );
             back_off(start);

@@ -25,7 +25,7 @@ fn a_refusal_is_retried_across_a_restart_of_the_server_but_not_for_a_new_version
     status.store(401, Ordering::SeqCst);
     machine.append(1..2);
     let wait_for_retry = |machine: &Machine| {
-        wait_for("retry", || machine.ask(&["why", "copy"]).contains("denies access: 401").then_some(()));
+        wait_for("retry", || machine.ask(&["status", "copy", "--why"]).contains("denies access: 401").then_some(()));
         machine.wait_for_status("copy", "restarting");
     };
     wait_for_retry(&machine);

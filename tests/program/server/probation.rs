@@ -5,7 +5,7 @@ use super::{Machine, broker_with, topic, wait_for};
 use crate::faults::job::{PARTITIONS, committed};
 use crate::support::kafka::produce_texts;
 use crate::support::postgres::{Server, sql, unique};
-use highwater::broker::Broker;
+use highwater_broker::Broker;
 use serde_json::Value;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -274,14 +274,14 @@ fn a_version_that_has_read_the_wrong_database_table_leaves_no_trace() {
         expect(&format!("1|{} 2|198 3|198", 2 * n));
         database.sql("UPDATE stock SET n = n + 1 WHERE id = 1");
 
-        let listed: Value = machine.ask(&["state", "ls", "shop", "--json"]).parse().unwrap();
+        let listed: Value = machine.ask(&["state", "ls", "shop", "--format", "json"]).parse().unwrap();
         let savepoints = listed["savepoints"].as_array().unwrap().iter().map(|saved| saved["name"].as_str().unwrap());
         let last = savepoints.max_by_key(|name| (name.len(), *name)).unwrap();
         let flags = if from_savepoint { vec!["--from-savepoint", last] } else { Vec::new() };
         let (code, _, said) = machine.run(&[&["rollback", "shop", "--wait"][..], &flags].concat());
         assert!(code == 0 && !said.contains("outdated") && !said.contains("warning"), "{said}");
         expect(&format!("1|{} 2|40", 2 * n + 2));
-        let total = || machine.ask(&["query", "shop", "SELECT n FROM total"]);
+        let total = || machine.ask(&["show", "rows", "shop", "SELECT n FROM total"]);
         wait_for("the right total", || total().contains(&(n + 21).to_string()).then_some(()));
     }
 }

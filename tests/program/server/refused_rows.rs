@@ -196,6 +196,6 @@ fn rows_that_a_target_refuses_are_counted_and_become_dead_letters_when_they_are_
     records.sort_unstable();
     assert_eq!(records, [r#"{"n":1000}"#, r#"{"n":1001}"#]);
     assert!(letters[0]["reason"].as_str().unwrap().contains("422"), "{letters:?}");
-    wait_for("count", || machine.ask(&["why", "copy"]).contains("has skipped 2 rows").then_some(()));
+    wait_for("count", || machine.ask(&["status", "copy", "--why"]).contains("has skipped 2 rows").then_some(()));
     assert!(taken.lock().unwrap().contains(&999));
 }

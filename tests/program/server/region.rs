@@ -55,9 +55,18 @@ fn state_and_offsets_of_a_copied_store_go_on_over_a_mirror() {
     drop((first, home));
 
     fs::write(second.path("sums.sql"), definition(&mirror.address(), "")).unwrap();
-    second.ask(&["savepoint", "sums.sql", "moved", "--set", "checkpoint_store=copy", "--set", "pipeline.name=sums"]);
+    second.ask(&[
+        "state",
+        "save",
+        "sums.sql",
+        "moved",
+        "--set",
+        "checkpoint_store=copy",
+        "--set",
+        "pipeline.name=sums",
+    ]);
     let place = "copy/sums/savepoints/moved";
-    let shown = second.ask(&["state", "show", "copy", "--savepoint", place, "--json"]);
+    let shown = second.ask(&["state", "show", "copy", "--savepoint", place, "--format", "json"]);
     assert!(shown.replace(' ', "").contains("\"position\":10"), "{shown}");
     let startup =
         ", 'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:6'";

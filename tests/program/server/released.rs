@@ -7,10 +7,10 @@ use crate::released::archive::{
     list, name_of, of_each_release, read, release_names, relocate_files, unpack, written_rows,
 };
 use crate::released::formats::reader::assert_last_release_reads;
-use highwater::checkpoint::feed::{Base, Feed, FollowerId};
-use highwater::checkpoint::journal::Journal;
-use highwater::checkpoint::store::Store;
-use highwater::cluster::child::host;
+use highwater_checkpoint::feed::{Base, Feed, FollowerId};
+use highwater_checkpoint::journal::Journal;
+use highwater_checkpoint::store::Store;
+use highwater_server::child::host;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -112,7 +112,9 @@ fn field_paths(value: &Value, path: &str) -> BTreeSet<String> {
 /// missing field. They also keep the processes of both programs apart, which takes a higher version.
 fn assert_allows_rolling_upgrade(released: &[Value], appended: &[Value]) {
     for record in appended {
-        let of_same_kind = released.iter().filter(|old| old["kind"] == record["kind"]);
+        // The release reads a handover both by itself and in the field `newer`, where it has put its own.
+        let of_same_kind =
+            released.iter().map(|old| old.get("newer").unwrap_or(old)).filter(|old| old["kind"] == record["kind"]);
         let required = of_same_kind.map(|old| field_paths(old, "")).reduce(|common, fields| &common & &fields);
         let required = required.unwrap_or_else(|| panic!("the release has written no record like {record}"));
         let missing = &required - &field_paths(record, "");
@@ -133,18 +135,6 @@ fn add_released_node(machine: &Machine) {
     join["host"] = host().into();
     let store = Store::open(machine.path("store").to_str().unwrap(), "_cluster").unwrap();
     assert!(Journal::<Value>::read(&store).unwrap().append_next(join).unwrap().is_some());
-}
-
-/// Beside a node from before 0.4.0, the features of that release are refused.
-fn assert_refuses_newer_features(machine: &Machine) {
-    let records = read_cluster_log(machine);
-    for (flags, feature) in [(["--standby", "--dry-run"], "a standby"), (["--workers", "1..2"], "autoscaling")] {
-        let (code, _, said) = machine.run(&[&["submit", "copy.sql"], &flags[..]].concat());
-        let refusal = format!("{feature} needs Highwater 0.4.0 on all nodes, and node 'two' runs an earlier release");
-        assert!(code == 2 && said.contains(&refusal), "{said}");
-    }
-    let appended = read_cluster_log(machine).split_off(records.len());
-    assert!(appended.iter().all(|record| record["kind"] != "set_spec"), "{appended:?}");
 }
 
 /// The release has left `copy` with a range of workers, a step down within it, and a standby. `scored` has a Python project.
@@ -172,7 +162,7 @@ fn the_pipelines_of_a_released_server_go_on() {
 
         // it was running when its server was killed
         machine.wait_for_copies(30);
-        let listed = machine.ask(&["ls"]);
+        let listed = machine.ask(&["status"]);
         assert!(!listed.contains("removed"), "{listed}");
         for name in ["totals", "done", "broken"] {
             let mut old = released_answer(&machine, name);
@@ -199,18 +189,17 @@ fn the_pipelines_of_a_released_server_go_on() {
         wait_for_totals(&machine, 30);
 
         // Releases up to 0.3.0 report the version 0.1.0.
-        if released_records[0]["version"] == "0.1.0" {
-            assert_refuses_newer_features(&machine);
-        } else {
+        if released_records[0]["version"] != "0.1.0" {
             assert_keeps_scaling_and_projects(&machine);
-            machine.ask(&["submit", "copy.sql", "--set", "tick=40ms", "--wait"]);
-            machine.append(30..40);
-            machine.wait_for_copies(40);
         }
+        // A dead node stands in the way of nothing, whatever its release.
+        machine.ask(&["submit", "copy.sql", "--set", "tick=40ms", "--wait"]);
+        machine.append(30..40);
+        machine.wait_for_copies(40);
 
         machine.end(Signal::SIGTERM);
-        assert_allows_rolling_upgrade(&released_records, &read_cluster_log(&machine)[released_records.len()..]);
         if release_names().last() == archive.parent().map(name_of) {
+            assert_allows_rolling_upgrade(&released_records, &read_cluster_log(&machine)[released_records.len()..]);
             assert_last_release_reads(machine.folder.path());
         }
     }
@@ -262,18 +251,18 @@ fn the_feeds_of_a_released_primary_are_read() {
 fn released_tokens_and_contexts_are_read() {
     for archive in of_each_release("server.tar.gz") {
         let mut machine = Machine::unstarted(Arc::new(unpack(&archive)), None);
-        let contexts: Value = machine.ask(&["context", "ls", "--output", "json"]).parse().unwrap();
+        let contexts: Value = machine.ask(&["server", "context", "ls", "--format", "json"]).parse().unwrap();
         assert_eq!(contexts["contexts"]["kept"]["server"], "http://127.0.0.1:7421");
 
         let token = read(&machine.path("answers/token.txt")).trim().to_owned();
-        machine.ask(&["certs", "node=127.0.0.1"]);
+        machine.ask(&["server", "certs", "node=127.0.0.1"]);
         machine.options = ["--tls", "certs/node", "--tokens", "tokens"].map(str::to_owned).into();
         machine.environment = vec![("HIGHWATER_CA", "certs/ca.pem".to_owned())];
         machine.start();
-        assert_ne!(machine.run(&["ls"]).0, 0, "it needs a token");
+        assert_ne!(machine.run(&["status"]).0, 0, "it needs a token");
         machine.environment.push(("HIGHWATER_TOKEN", token));
-        machine.ask(&["ls"]);
-        let (code, _, said) = machine.run(&["audit"]);
+        machine.ask(&["status"]);
+        let (code, _, said) = machine.run(&["server", "audit"]);
         assert!(code != 0 && said.contains("admin"), "the token's role is read: {said}");
     }
 }

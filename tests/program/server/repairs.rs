@@ -2,7 +2,8 @@
 
 use super::{COPY, Machine, broker_with, topic, wait_for};
 use crate::faults::job::{PARTITIONS, Run, committed};
-use highwater::time::{Clock, SystemClock, format_micros};
+use highwater::time::{Clock, SystemClock};
+use highwater_core::time::format_micros;
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
@@ -67,16 +68,16 @@ fn each_bad_record_of_a_topic_is_skipped_by_the_command_in_its_error() {
         wait_for("rows", || (written() == Vec::from_iter(0..2 * round + 2)).then_some(()));
         assert_eq!(machine.live("p")["refused_rows"], 1);
     }
-    assert_eq!(machine.ask(&["audit"]).matches("with a repair: skip record texts:").count(), 3);
+    assert_eq!(machine.ask(&["server", "audit"]).matches("with a repair: skip record texts:").count(), 3);
 
     // A follower, its backfill and a replay all read the three records again.
     let with_view = format!(
         "SET 'unbounded_state' = 'true'; {definition} CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n FROM texts;"
     );
-    let replayed = machine.ask(&["replay", "p.sql", "--from", "start", "--format", "json"]);
+    let replayed = machine.ask(&["state", "replay", "p.sql", "--from", "start", "--format", "json"]);
     assert_eq!(numbers_of(replayed.lines().map(str::to_owned)), written());
     machine.submit("p", &with_view, &["--wait"]);
-    assert!(machine.ask(&["query", "p", "SELECT n * 100 FROM v"]).contains("600"));
+    assert!(machine.ask(&["show", "rows", "p", "SELECT n * 100 FROM v"]).contains("600"));
 }
 
 #[test]
@@ -122,11 +123,11 @@ fn a_refill_of_a_stopped_pipeline_writes_each_key_again() {
     machine.ask(&["stop", "p"]);
 
     assert!(machine.ask(&["repair", "p", "--refill", "counts", "--wait"]).starts_with("table \"counts\" "));
-    machine.ask(&["restart", "p"]);
+    machine.ask(&["start", "p", "--restart"]);
     machine.append(2..3);
     wait_for("rows", || written().contains(&2).then_some(()));
     assert_eq!(written(), [0, 0, 1, 1, 2]);
-    assert_eq!(machine.ask(&["audit"]).matches("with a repair: refill counts").count(), 1);
+    assert_eq!(machine.ask(&["server", "audit"]).matches("with a repair: refill counts").count(), 1);
 }
 
 /// Counts clicks by the second, in a view.
@@ -148,7 +149,7 @@ fn click(machine: &Machine, page: &str, seconds_ahead: i64) {
 fn wait_until_counted(machine: &Machine, page: &str) {
     wait_for(page, || {
         click(machine, page, 0);
-        machine.run(&["query", "p", "SELECT page FROM counts"]).1.contains(page).then_some(())
+        machine.run(&["show", "rows", "p", "SELECT page FROM counts"]).1.contains(page).then_some(())
     });
 }
 
@@ -157,7 +158,7 @@ fn poison(machine: &Machine) -> String {
     click(machine, "odd", 7200);
     wait_for("advice", || {
         click(machine, "lost", 0);
-        Some(machine.run(&["why", "p"]).1).filter(|why| why.contains("highwater repair"))
+        Some(machine.run(&["status", "p", "--why"]).1).filter(|why| why.contains("highwater repair"))
     })
 }
 
@@ -178,8 +179,8 @@ fn a_watermark_from_the_future_is_taken_back_by_the_advice_of_why_or_by_a_lower_
         "{effects}"
     );
     wait_until_counted(&machine, "repaired");
-    assert!(machine.ask(&["audit"]).contains("with a repair: reset the watermark of clicks"));
-    machine.ask(&["diff", "p", "p.sql", "--set", "checkpoint_retain=10000"]);
+    assert!(machine.ask(&["server", "audit"]).contains("with a repair: reset the watermark of clicks"));
+    machine.ask(&["show", "diff", "p", "p.sql", "--set", "checkpoint_retain=10000"]);
 
     poison(&machine);
     fs::write(machine.path("p.sql"), counts("SET 'max_future' = '5 min';")).unwrap();

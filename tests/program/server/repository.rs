@@ -81,7 +81,7 @@ impl Checkout<'_> {
 
 /// The version and the newest attempt of each pipeline.
 fn running(machine: &Machine) -> BTreeMap<String, (u64, Option<u64>)> {
-    let all: Vec<Value> = serde_json::from_str(&machine.ask(&["ls", "--output", "json"])).unwrap();
+    let all: Vec<Value> = serde_json::from_str(&machine.ask(&["status", "--format", "json"])).unwrap();
     let entry = |it: &Value| {
         (it["name"].as_str().unwrap().to_owned(), (it["version"].as_u64().unwrap(), it["attempt"].as_u64()))
     };

@@ -15,7 +15,7 @@ fn bounds_last_until_a_number_of_workers_is_submitted() {
     assert_eq!(submit(&["--workers=2..4", "--scale-after=10m"]), (2, bounds.clone()));
     assert_eq!(submit(&[]), (2, bounds));
     assert_eq!(submit(&["--workers=1..3"]), (2, json!({"min": 1, "max": 3, "after_seconds": 180})));
-    assert!(machine.ask(&["describe", "copy"]).contains("workers: 2, scaling from 1 to 3"));
+    assert!(machine.ask(&["status", "copy"]).contains("workers: 2, scaling from 1 to 3"));
     assert_eq!(submit(&["--workers=2"]), (2, Value::Null));
 
     for (workers, after, message) in [

@@ -11,8 +11,9 @@ const ROLES: [&str; 3] = ["read", "operate", "admin"];
 /// A server, and a token for each role.
 fn secured() -> (Machine, [String; 3]) {
     let mut machine = Machine::unstarted(folder_with(&[("copy.sql", COPY), ("in.jsonl", "")]), None);
-    machine.ask(&["certs", "node=127.0.0.1", "other=other.test"]);
-    let tokens = ROLES.map(|role| machine.ask(&["token", &format!("to-{role}"), "--role", role]).trim().to_owned());
+    machine.ask(&["server", "certs", "node=127.0.0.1", "other=other.test"]);
+    let tokens =
+        ROLES.map(|role| machine.ask(&["server", "token", &format!("to-{role}"), "--role", role]).trim().to_owned());
     machine.options = ["--tls", "certs/node", "--tokens", "tokens", "--postgres", "0"].map(str::to_owned).into();
     machine.environment = vec![("HIGHWATER_CA", "certs/ca.pem".to_owned()), ("HIGHWATER_TOKEN", tokens[2].clone())];
     machine.start();
@@ -75,7 +76,7 @@ fn every_route_needs_its_role() {
     let days_left = (expiry - std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()) / 86_400;
     assert!((364..=365).contains(&days_left), "{days_left}");
 
-    machine.ask(&["certs", "--dir", "foreign", "node=127.0.0.1"]);
+    machine.ask(&["server", "certs", "--dir", "foreign", "node=127.0.0.1"]);
     let as_holder_of = |folder: &str, path| {
         curl(&machine, path, &["--cert", &format!("{folder}/cert.pem"), "--key", &format!("{folder}/key.pem")]).0
     };
@@ -90,7 +91,7 @@ fn every_route_needs_its_role() {
     assert!(machine.run(&["submit", "key.sql"]).2.contains("in the server's own directory"));
     machine.ask(&["submit", "copy.sql"]);
     assert_eq!(curl(&machine, "/api/v1/pipelines/copy", &["-X", "DELETE", "--oauth2-bearer", &tokens[1]]).0, 202);
-    let audit: Vec<Value> = serde_json::from_str(&machine.ask(&["audit", "--output", "json"])).unwrap();
+    let audit: Vec<Value> = serde_json::from_str(&machine.ask(&["server", "audit", "--format", "json"])).unwrap();
     let audit: Vec<_> =
         audit.iter().map(|entry| ["by", "change"].map(|field| entry[field].as_str().unwrap())).collect();
     assert_eq!(audit, [["to-operate", "remove"], ["to-admin", "run version 1 on 1 worker"]]);
@@ -200,17 +201,17 @@ fn changed_files_hold_without_a_restart_and_broken_ones_change_nothing() {
     );
 
     fs::rename(machine.path("certs"), machine.path("old")).unwrap();
-    machine.ask(&["certs", "node=127.0.0.1"]);
-    machine.ask(&["ls"]);
+    machine.ask(&["server", "certs", "node=127.0.0.1"]);
+    machine.ask(&["status"]);
     machine.environment[0].1 = "old/ca.pem".to_owned();
-    let (code, _, error) = machine.run(&["ls"]);
+    let (code, _, error) = machine.run(&["status"]);
     assert!(code == 2 && error.contains("is not trusted"), "{error}");
 }
 
 #[test]
 fn a_server_does_not_start_unprotected_or_with_files_that_cannot_work() {
     let machine = Machine::unstarted(folder_with(&[]), None);
-    machine.ask(&["certs", "other=other.test"]);
+    machine.ask(&["server", "certs", "other=other.test"]);
     // an address for documentation, which no machine has: nothing could listen there
     for (options, expected) in [
         ("--listen 192.0.2.1", "needs --tls and --tokens"),

@@ -1,9 +1,9 @@
 //! Several servers that share a store: whichever of them dies, freezes or is stopped, each pipeline goes on, and every row is written once.
 
 use super::{COPY, Machine, folder_with, topic, wait_for};
-use highwater::checkpoint::journal::Journal;
-use highwater::checkpoint::store::Store;
-use highwater::runtime::spawn::descendants;
+use highwater_checkpoint::journal::Journal;
+use highwater_checkpoint::store::Store;
+use highwater_runtime::process::spawn::descendants;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ fn cluster_that_rebalances(after: &str, files: &[(&str, &str)]) -> [Machine; 3] 
 }
 
 fn nodes(machine: &Machine) -> Vec<Value> {
-    serde_json::from_str(&machine.ask(&["node", "ls", "--output", "json"])).unwrap()
+    serde_json::from_str(&machine.ask(&["server", "node", "ls", "--format", "json"])).unwrap()
 }
 
 /// The nodes that take pipelines.
@@ -70,7 +70,7 @@ fn whichever_server_dies_each_row_is_written_once() {
     machines[1].ask(&["submit", "idle.sql"]);
     let idle = runner(&machines[2], "idle");
     assert_ne!(first, idle, "each pipeline goes where there is most room");
-    let listed = machines[2].ask(&["ls"]);
+    let listed = machines[2].ask(&["status"]);
     assert!(listed.contains("node") && listed.contains("running"), "{listed}");
     // and looks into any process
     for machine in &machines {
@@ -130,9 +130,9 @@ fn pipelines_of_a_drained_or_stopped_server_go_on_elsewhere() {
 
     let first = runner(&machines[0], "copy");
     let asked = other(&machines, first);
-    let (code, _, said) = asked.run(&["node", "drain", "d"]);
+    let (code, _, said) = asked.run(&["server", "node", "drain", "d"]);
     assert!(code == 2 && said.contains("there is no node 'd'"), "{said}");
-    let drained = asked.ask(&["node", "drain", names[first]]);
+    let drained = asked.ask(&["server", "node", "drain", names[first]]);
     assert_eq!(drained, format!("{} is drained: its pipelines resume on other nodes\n", names[first]));
     asked.append(10..20);
     asked.wait_for_copies(20);
@@ -147,7 +147,7 @@ fn pipelines_of_a_drained_or_stopped_server_go_on_elsewhere() {
     assert_eq!(runner(&machines[third], "copy"), third);
     let attempts = machines[third].describe("copy")["attempts"].clone();
     assert!(attempts[0]["took_over"] == true && attempts[1]["took_over"] == true, "{attempts}");
-    let (code, _, said) = machines[third].run(&["node", "drain", names[third]]);
+    let (code, _, said) = machines[third].run(&["server", "node", "drain", names[third]]);
     assert!(code == 2 && said.contains("no other node could take the pipelines"), "{said}");
 
     // started again, both take pipelines
@@ -209,13 +209,13 @@ fn why_names_a_missing_node_and_a_silent_leader() {
         "CREATE TABLE t (n BIGINT) WITH ({}, 'topic.create' = 'true'); SELECT n FROM t;",
         topic("embedded", "t")
     );
-    a.ask(&["node", "drain", "c"]);
+    a.ask(&["server", "node", "drain", "c"]);
     wait_for("drained node", || (ready(&b) == 2).then_some(()));
     c.submit("pinned", &pinned, &[]);
     let leads =
         |machine: &Machine| nodes(&c).iter().any(|node| node["leads"] == true && node["name"].as_str() == machine.node);
     let (leader, follower) = if leads(&a) { (&a, &b) } else { (&b, &a) };
-    wait_for("pipeline", || follower.ask(&["ls"]).contains("pinned").then_some(()));
+    wait_for("pipeline", || follower.ask(&["status"]).contains("pinned").then_some(()));
     follower.explains("pinned", "not_placed", "node 'c', which is drained");
     signal(leader, Signal::SIGSTOP);
     follower.explains("pinned", "no_leader", ", is silent, so no pipeline is scheduled");
@@ -250,12 +250,12 @@ fn a_pipeline_on_several_nodes_outlives_each_of_them_with_the_same_workers() {
     }
     machines[2].end(Signal::SIGKILL);
     runs_on(&machines[0], json!(["a", "b"]), 20);
-    machines[0].ask(&["node", "drain", "b"]);
+    machines[0].ask(&["server", "node", "drain", "b"]);
     runs_on(&machines[1], json!(["a"]), 30);
     assert_eq!(machines[1].describe("copy")["attempts"][1]["how"], "stopped");
     machines[2].start();
     wait_for("nodes", || (ready(&machines[0]) == 2).then_some(()));
-    machines[0].ask(&["restart", "copy"]);
+    machines[0].ask(&["start", "copy", "--restart"]);
     runs_on(&machines[0], json!(["a", "c"]), 40);
     assert!(machines[0].ask(&["stop", "copy", "--drain"]).contains("has finished"));
 }

@@ -1,7 +1,7 @@
 //! A pipeline reads the materialized views of another one.
 
 use super::{Machine, wait_for};
-use highwater::runtime::spawn::descendants;
+use highwater_runtime::process::spawn::descendants;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rand::seq::SliceRandom;
@@ -148,7 +148,7 @@ fn a_reader_equals_a_recomputation_whatever_happens_to_either_pipeline() {
         send(&mut end);
         match event {
             Event::Kill(name) => machine.kill_pipeline(name),
-            Event::Restart(name) => _ = machine.ask(&["restart", name]),
+            Event::Restart(name) => _ = machine.ask(&["start", name, "--restart"]),
             Event::SpoilUpstream => {
                 machine.submit("up", &upstream(2), &["--wait", "--recompute"]);
                 send(&mut end);
@@ -201,7 +201,7 @@ fn windows_of_a_reader_close_by_the_watermark_of_the_view() {
 
     machine.ask(&["stop", "up"]);
     machine.wait_for_status("up", "stopped");
-    let why = machine.run(&["why", "down"]).1;
+    let why = machine.run(&["status", "down", "--why"]).1;
     assert!(why.contains("view 'up.early' does not change, because pipeline 'up' is stopped"), "{why}");
 }
 

@@ -13,13 +13,13 @@ fn a_name_stands_for_the_file_and_the_store() {
     let store = format!("checkpoint_store={}", machine.describe("copy")["store"].as_str().unwrap());
     let as_on_server = ["--set", &store, "--set", "pipeline.name=copy"];
     for format in ["text", "json", "mermaid"] {
-        let of_file = machine.ask(&[&["explain", "copy.sql", "--format", format][..], &as_on_server].concat());
-        assert_eq!(machine.ask(&["explain", "copy", "--format", format]), of_file);
+        let of_file = machine.ask(&[&["show", "plan", "copy.sql", "--format", format][..], &as_on_server].concat());
+        assert_eq!(machine.ask(&["show", "plan", "copy", "--format", format]), of_file);
     }
 
-    assert!(machine.ask(&["savepoint", "copy", "weekly"]).starts_with("savepoint weekly: checkpoint"));
-    assert_eq!(machine.run(&["savepoint", "copy", "weekly"]).0, 2);
-    let listed: Value = machine.ask(&["state", "ls", "copy", "--json"]).parse().unwrap();
+    assert!(machine.ask(&["state", "save", "copy", "weekly"]).starts_with("savepoint weekly: checkpoint"));
+    assert_eq!(machine.run(&["state", "save", "copy", "weekly"]).0, 2);
+    let listed: Value = machine.ask(&["state", "ls", "copy", "--format", "json"]).parse().unwrap();
     assert_eq!(listed["savepoints"][0]["name"], "weekly");
     assert!(machine.ask(&["state", "show", "copy", "--savepoint", "weekly"]).contains("in.jsonl"));
     assert!(
@@ -39,7 +39,7 @@ fn a_pipeline_that_is_removed_with_its_state_begins_anew() {
     let proofs = || fs::read_dir(machine.path("state/store/copy/proven")).into_iter().flatten().count();
     super::wait_for("end of the probation", || (proofs() > 0).then_some(()));
     assert!(machine.ask(&["rm", "copy", "--drop-state"]).contains("the state in"));
-    assert!(machine.ask(&["ls"]).contains("there are no pipelines"));
+    assert!(machine.ask(&["status"]).contains("there are no pipelines"));
     assert_eq!(proofs(), 0, "the next pipeline of that name would count as proven");
     fs::remove_dir_all(machine.path("out")).unwrap();
     machine.submit("copy", COPY, &["--wait"]);
@@ -53,7 +53,7 @@ fn a_query_prints_values_as_they_are() {
         CREATE MATERIALIZED VIEW v AS SELECT s, max(d) AS d FROM t GROUP BY s;";
     machine.submit("job", job, &["--wait"]);
     let shown = super::wait_for("row", || {
-        Some(machine.ask(&["query", "job", "SELECT * FROM v"])).filter(|shown| shown.lines().count() == 2)
+        Some(machine.ask(&["show", "rows", "job", "SELECT * FROM v"])).filter(|shown| shown.lines().count() == 2)
     });
     assert!(shown.contains("123456789012345678901.23") && !shown.contains('\u{1b}'), "{shown}");
 }

@@ -18,7 +18,7 @@ fn a_version_that_fails_before_its_first_checkpoint_is_rolled_back_and_a_later_f
     machine.append(10..20);
     let details = wait_for("rollback", || Some(machine.describe("copy")).filter(|found| found["version"] == 1));
     assert_eq!((&details["workers"], &details["rollback"]["failed"]["version"]), (&json!(1), &json!(2)));
-    let listed = machine.ask(&["ls"]);
+    let listed = machine.ask(&["status"]);
     assert!(listed.contains("version 2 on 2 workers was rolled back") && listed.contains("bad.jsonl"), "{listed}");
     machine.append(20..30);
     machine.wait_for_copies(30);

@@ -13,7 +13,7 @@ impl Machine {
     /// Waits until `sql` over the views of pipeline `name` gives `rows`.
     pub(super) fn wait_for_answer(&self, name: &str, sql: &str, rows: Value) {
         wait_for(&rows.to_string(), || {
-            let (_, answer, _) = self.run(&["query", name, sql, "--output", "json"]);
+            let (_, answer, _) = self.run(&["show", "rows", name, sql, "--format", "json"]);
             (serde_json::from_str::<Value>(&answer).ok()?["rows"] == rows).then_some(())
         });
     }
@@ -130,9 +130,9 @@ fn included_files_behind_links_are_the_same_ones_without_the_links() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
     assert!(machine.ask(&["logs", "job"]).contains("123"));
-    let plan = machine.ask(&["explain", "job"]);
+    let plan = machine.ask(&["show", "plan", "job"]);
     drop(laptop);
-    assert_eq!(machine.ask(&["explain", "job"]), plan);
+    assert_eq!(machine.ask(&["show", "plan", "job"]), plan);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_file_without_a_name_keeps_its_checkpoints_between_run_and_a_server() {
             machine.ask(&["submit", "copy.sql", "--wait"]);
             machine.wait_for_copies(10 * turn + 10);
             assert!(machine.refusal(&["run", "copy.sql"]).1.contains("a server runs the pipeline"));
-            machine.ask(&["savepoint", "copy.sql", &format!("turn-{turn}")]);
+            machine.ask(&["state", "save", "copy.sql", &format!("turn-{turn}")]);
             machine.ask(&["stop", "copy"]);
         }
         let folders = fs::read_dir(machine.path("checkpoints")).unwrap().map(|entry| entry.unwrap().file_name());

@@ -11,16 +11,11 @@ use std::process::Child;
 use std::time::{Duration, Instant};
 
 /// Commands that change nothing. They are repeated until they print what the page says, as a reader would.
-const LOOKS: [&str; 12] = [
+const LOOKS: [&str; 7] = [
     "highwater status",
     "highwater server node ls",
     "highwater server audit",
     "highwater show diff",
-    "highwater ls",
-    "highwater node ls",
-    "highwater describe",
-    "highwater audit",
-    "highwater diff",
     "psql ",
     "sort ",
     "timeout ",
@@ -76,7 +71,7 @@ fn walk(page: &str) -> Vec<String> {
                 } else if !job.contains("--listen") {
                     job += &format!("--listen {network}1");
                     printed(&format!(
-                        "highwater context set walk http://{network}1:7420 && highwater context use walk"
+                        "highwater server context set walk http://{network}1:7420 && highwater server context use walk"
                     ));
                 }
                 jobs.add(shell(&job).spawn().unwrap());

@@ -64,7 +64,7 @@ fn input_that_is_silent_late_or_old() {
     ] {
         assert!(metrics.contains(&format!("\nhighwater_pipeline_{sample}\n")), "{metrics}");
     }
-    assert!(machine.ask(&["ls"]).contains("late_rows"));
+    assert!(machine.ask(&["status"]).contains("late_rows"));
     wait_for("old times", || {
         machine.append(60_000..60_001);
         machine.has_cause("windows", "old_times").then_some(())
@@ -90,7 +90,7 @@ fn a_process_that_is_suspended() {
     machine.wait_for_rows("copy", 1);
     let process = machine.process();
     kill(process, Signal::SIGSTOP).unwrap();
-    let (_, said, _) = machine.run(&["why", "copy"]);
+    let (_, said, _) = machine.run(&["status", "copy", "--why"]);
     kill(process, Signal::SIGCONT).unwrap();
     assert!(said.contains("its process 0") && said.contains(&format!("`kill -CONT {process}`")), "{said}");
     wait_for("answer", || (!machine.has_cause("copy", "silent_process")).then_some(()));
@@ -157,7 +157,7 @@ fn a_process_that_has_exited_is_not_running_although_the_store_cannot_record_tha
     fs::write(machine.path("state/store"), "a file where a directory should be").unwrap();
     kill(process, Signal::SIGKILL).unwrap();
     machine.explains("copy", "store_unavailable", "state/store");
-    wait_for("status", || machine.ask(&["ls"]).contains("restarting").then_some(()));
+    wait_for("status", || machine.ask(&["status"]).contains("restarting").then_some(()));
 }
 
 #[test]
@@ -219,8 +219,9 @@ fn open_transactions_in_the_input_and_in_the_output() {
     );
     machine.submit("copy", &format!("{tables} {WINDOWS} INSERT INTO copies SELECT n FROM numbers;"), &[]);
     machine.explains("copy", "unreadable_split", "is unreadable, has given no rows for");
-    let is_named =
-        || machine.ask(&["why", "copy"]).contains("open transaction at topic \"out\", partition 0, offset 0");
+    let is_named = || {
+        machine.ask(&["status", "copy", "--why"]).contains("open transaction at topic \"out\", partition 0, offset 0")
+    };
     wait_for("transaction", || is_named().then_some(()));
     machine.explains("copy", "open_transaction", "sink copies");
     [input, output].iter().for_each(|producer| producer.commit_transaction(PATIENCE).unwrap());

@@ -101,7 +101,7 @@ make_objects() {
 
 # Sets $broker to its process, and $address.
 start_broker() {
-  "$program" broker --dir broker --listen 127.0.0.1:0 --partitions 1 >"$PWD.log" 2>&1 &
+  "$program" dev broker --dir broker --listen 127.0.0.1:0 --partitions 1 >"$PWD.log" 2>&1 &
   broker=$!
   await grep 127.0.0.1: "$PWD.log"
   address=$(grep -o -m 1 '127.0.0.1:[0-9]*' "$PWD.log" | head -n 1)
@@ -251,7 +251,7 @@ make_postgres_changes() {
         WHERE get_byte(data, 0) = ascii('B')" >last_commit.sql
   sql "$(cat last_commit.sql)" >last_commit.txt
   stopped_at row.41 --workers 2 --set 'inflight_bytes=1 KiB'
-  [[ $("$program" state show p.sql --json) == *"$(cat last_commit.txt)"+[1-9]* ]] ||
+  [[ $("$program" state show p.sql --format json) == *"$(cat last_commit.txt)"+[1-9]* ]] ||
     { echo "the last checkpoint is not inside the transaction: try again" >&2; exit 1; }
 }
 

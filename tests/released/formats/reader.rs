@@ -180,7 +180,7 @@ pub fn assert_last_release_reads(folder: &Path) {
     assert!(
         reader.problems.is_empty(),
         "a node of the last release is in the cluster, and cannot read what was written: {:#?}\n\
-         Write this only if State::node_without finds no such node (crates/server/src/cluster/features.rs).\n\
+         Write this only if State::nodes has no such node.\n\
          A pipeline's process does not know the cluster, so its server has to tell it.",
         reader.problems
     );

@@ -98,15 +98,15 @@ scrape() { curl -fsS --noproxy '*' "$HIGHWATER_SERVER/metrics"; }
 scrape | sed -nE '/^# TYPE /p; /^[a-z]/ { s/="([^"\\]|\\.)*"//g; s/ .*//; p }' | LC_ALL=C sort -u >"$released/$version/metrics.txt"
 api /openapi.json | jq -S 'del(.info, (.. | objects | (.description, .summary) | strings))' -c >"$released/$version/openapi.json"
 highwater stop totals
-await highwater node drain two
+await highwater server node drain two
 kill $second
 wait $second
 
 for name in copy totals 'done' broken; do api "/pipelines/$name" >"answers/$name.json"; done
 api /audit >answers/audit.json
 # the token is good for this archive alone
-highwater token reader --role read >answers/token.txt
-highwater context set kept http://127.0.0.1:7421
+highwater server token reader --role read >answers/token.txt
+highwater server context set kept http://127.0.0.1:7421
 kill -KILL $server
 wait $server 2>/dev/null || true
 sleep 1

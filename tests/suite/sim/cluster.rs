@@ -12,14 +12,14 @@ mod rebalancing;
 mod scaling;
 
 use followers::FollowerProcess;
-use highwater::checkpoint::store::Store;
-use highwater::cluster::contacts::{Contacts, HEARTBEAT_INTERVAL, HeartbeatOutcome, Identity};
-use highwater::cluster::decide::{Action, Facts, LocalFollower, LocalState, Step, StopMode, decide};
-use highwater::cluster::log::ClusterLog;
-use highwater::cluster::record::{Deployment, DesiredStatus, Ended, Event, Name, Node, Outcome, Spec, Upgrade};
-use highwater::cluster::restarts::Restarts;
-use highwater::cluster::state::{Attempt, Pipeline, State};
-use highwater::cluster::transitions::Phase;
+use highwater_checkpoint::store::Store;
+use highwater_server::cluster::contacts::{Contacts, HEARTBEAT_INTERVAL, HeartbeatOutcome, Identity};
+use highwater_server::cluster::decide::{Action, Facts, LocalFollower, LocalState, Step, StopMode, decide};
+use highwater_server::cluster::log::ClusterLog;
+use highwater_server::cluster::record::{Deployment, DesiredStatus, Ended, Event, Name, Node, Outcome, Spec, Upgrade};
+use highwater_server::cluster::state::{Attempt, Pipeline, State};
+use highwater_server::cluster::transitions::Phase;
+use highwater_server::restarts::Restarts;
 use highwater_testkit::depth;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -303,11 +303,9 @@ impl World {
             let keeps = known.and_then(|known| state.attempt_to_keep(known, spec)).map(|open| open.number);
             let upgrade =
                 known.and_then(Pipeline::open).map(|open| Upgrade { savepoint: false, previous: open.deployment });
-            // The log would refuse a standby beside an older node.
-            let standby = spec.standby && state.nodes.values().all(|known| known.node.version != "0.3.0");
             Some(Event::SetSpec {
                 pipeline: name.clone(),
-                spec: Spec { keeps, upgrade, standby, ..spec.clone() },
+                spec: Spec { keeps, upgrade, ..spec.clone() },
                 request: None,
             })
         });
@@ -324,7 +322,7 @@ impl World {
             start_ticks: 1,
             slots: 4,
             memory: Some(1 << 30),
-            version: format!("0.{}.0", if self.upgrades { 3 + self.runs / 8 } else { 4 }),
+            version: format!("100.{}.0", if self.upgrades { self.runs / 8 } else { 0 }),
             mesh_ports: Some((7100, 7103)),
         };
         let mut log = ClusterLog::in_store(self.store.clone()).unwrap();
@@ -446,6 +444,7 @@ impl World {
         let me = server.contacts.me().clone();
         match step {
             Step::Yield(_) => {}
+            Step::Refuse(node) | Step::Drain(node) => panic!("node {node} is taken for too old"),
             Step::Join => {
                 let joined = server.log.join(0, &me.node, |_, _, _| false).unwrap();
                 server.contacts = Contacts::new(Identity { joined, ..me }, &server.state(), server.log.last(), now);

@@ -1,7 +1,8 @@
-//! The tables and views of a definition, as `highwater tables` lists them.
+//! The tables and views of a definition, as `highwater show tables` lists them.
 
 use highwater::connector::builtin::Builtin;
-use highwater::sql::{Relation, Text, relations};
+use highwater::sql::Text;
+use highwater_sql::{Relation, relations};
 
 #[test]
 fn relations_list_columns_and_uses() {

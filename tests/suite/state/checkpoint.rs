@@ -4,17 +4,17 @@ use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::Int64Type;
 use bytes::Bytes;
 use highwater::batch::Batch;
-use highwater::checkpoint::log::{Log, Record};
-use highwater::checkpoint::manifest::{Manifest, SinkState, SourceState, SplitState, StepState, VERSION};
-use highwater::checkpoint::object::{self, ObjectRef, Section};
-use highwater::checkpoint::savepoint::{follows_recent_change, open_savepoint, remove, save};
-use highwater::checkpoint::starts::StartRecord;
-use highwater::checkpoint::store::{Created, Fault, Faults, Operation, Store};
-use highwater::checkpoint::sweep::sweep;
 use highwater::connector::SplitStart;
 use highwater::error::{Error, ErrorKind, Result};
 use highwater::state::Table;
 use highwater::time::{Clock, Micros, Watermark};
+use highwater_checkpoint::log::{Log, Record};
+use highwater_checkpoint::manifest::{Manifest, SinkState, SourceState, SplitState, StepState, VERSION};
+use highwater_checkpoint::object::{self, ObjectRef, Section};
+use highwater_checkpoint::savepoint::{follows_recent_change, open_savepoint, remove, save};
+use highwater_checkpoint::starts::StartRecord;
+use highwater_checkpoint::store::{Created, Fault, Faults, Operation, Store};
+use highwater_checkpoint::sweep::sweep;
 use highwater_testkit::{depth, seed};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -68,6 +68,7 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
             projection: None,
             descriptor: Default::default(),
             successor: None,
+            tables: Default::default(),
         }],
         sources: vec![SourceState {
             input: None,
@@ -899,7 +900,7 @@ fn the_program_lists_and_shows_what_a_store_holds() {
     for part in ["restarts begin here", "weekly", "aabbccddeeff", "1970-01-01T00:00:00.000008Z"] {
         assert!(list.contains(part), "{part} in\n{list}");
     }
-    let list = json(&["state", "ls", "state", "--pipeline", "orders", "--json"]);
+    let list = json(&["state", "ls", "state", "--pipeline", "orders", "--format", "json"]);
     assert_eq!(list["checkpoints"].as_array().unwrap().len(), 2);
     assert_eq!(list["checkpoints"][1]["newest"], true);
     assert_eq!(list["checkpoints"][1]["objects"], 2);
@@ -909,13 +910,13 @@ fn the_program_lists_and_shows_what_a_store_holds() {
     for part in ["checkpoint 8", "0..4096", "words-0", "nothing yet", "groups"] {
         assert!(shown.contains(part), "{part} in\n{shown}");
     }
-    let shown = json(&["state", "show", "state", "--checkpoint", "7", "--json"]);
+    let shown = json(&["state", "show", "state", "--checkpoint", "7", "--format", "json"]);
     assert_eq!(shown["steps"][0]["tables"][0]["rows"], 10);
     assert_eq!(shown["sources"][0]["splits"][0]["position"], 7);
     assert_eq!(shown["sinks"][0]["shards"][1]["published"], 7);
-    assert_eq!(json(&["state", "show", "state", "--savepoint", "weekly", "--json"])["epoch"], 7);
+    assert_eq!(json(&["state", "show", "state", "--savepoint", "weekly", "--format", "json"])["epoch"], 7);
     fs::rename(folder.path().join("state/orders/savepoints/weekly"), folder.path().join("moved")).unwrap();
-    assert_eq!(json(&["state", "show", "moved", "--json"])["epoch"], 7);
+    assert_eq!(json(&["state", "show", "moved", "--format", "json"])["epoch"], 7);
 
     // a definition names the store and the pipeline
     let sql = "
@@ -925,7 +926,7 @@ fn the_program_lists_and_shows_what_a_store_holds() {
         CREATE TABLE nowhere (n BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO nowhere SELECT n FROM numbers;";
     fs::write(folder.path().join("p.sql"), sql).unwrap();
-    assert_eq!(json(&["state", "show", "p.sql", "--json"])["epoch"], 8);
+    assert_eq!(json(&["state", "show", "p.sql", "--format", "json"])["epoch"], 8);
 
     let bad = |code: i32, arguments: &[&str], part: &str| {
         let (answered, out, err) = call(folder.path(), arguments);

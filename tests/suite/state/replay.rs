@@ -2,15 +2,16 @@
 
 use crate::support::outside::{Life, Outside};
 use crate::support::pipeline::{LIMIT, Table, for_seeds, plan, texts, within};
-use highwater::checkpoint::history::{RecordedEpochs, ReplayStart};
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::{Context, Polled, Source, Split, SplitStart};
 use highwater::error::{Error, ErrorKind, Result};
-use highwater::runtime::replay::{self, EpochResults};
-use highwater::runtime::{Environment, StartFrom, StartOptions, Workers, start_with};
+use highwater::runtime::Workers;
 use highwater::time::{Clock, Epoch, SystemClock};
+use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::store::Store;
+use highwater_runtime::replay::{self, EpochResults};
+use highwater_runtime::{Environment, StartFrom, StartOptions, start_with};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -496,8 +497,10 @@ INSERT INTO counts SELECT window_start, item, count(*) FROM TUMBLE(orders, at, I
     assert!(counts.len() > 6 && late.len() == 2, "{counts:?} {late:?}");
 
     let shown = |arguments: &[&str]| {
-        let mut lines: Vec<String> =
-            good(folder.path(), &[&["replay", "p.sql"], arguments].concat()).lines().map(str::to_owned).collect();
+        let mut lines: Vec<String> = good(folder.path(), &[&["state", "replay", "p.sql"], arguments].concat())
+            .lines()
+            .map(str::to_owned)
+            .collect();
         lines.sort_unstable();
         lines
     };
@@ -524,6 +527,7 @@ INSERT INTO counts SELECT window_start, item, count(*) FROM TUMBLE(orders, at, I
         let (code, out, err) = call(
             folder.path(),
             &[
+                "state",
                 "replay",
                 "p.sql",
                 "--format",
@@ -540,14 +544,14 @@ INSERT INTO counts SELECT window_start, item, count(*) FROM TUMBLE(orders, at, I
         assert!(out.lines().last().unwrap().contains("\"id\":29,"), "{out}");
         assert!(err.contains("a row of this epoch matches the condition epoch=5"), "{err}");
     }
-    let both = good(folder.path(), &["replay", "p.sql", "--from", "start"]);
+    let both = good(folder.path(), &["state", "replay", "p.sql", "--from", "start"]);
     assert!(both.contains("epoch | table  | start") && both.contains("epoch | table | id | watermark"), "{both}");
-    let (_, _, err) = call(folder.path(), &["replay", "p.sql", "--table", "late", "--until", "id > 1000"]);
+    let (_, _, err) = call(folder.path(), &["state", "replay", "p.sql", "--table", "late", "--until", "id > 1000"]);
     assert!(err.contains("no row of these epochs"), "{err}");
     assert_eq!(files(folder.path()), before, "sinks and store are left alone");
 
     let refused = |arguments: &[&str], part: &str| {
-        let (code, out, err) = call(folder.path(), &[&["replay", "p.sql"], arguments].concat());
+        let (code, out, err) = call(folder.path(), &[&["state", "replay", "p.sql"], arguments].concat());
         assert!(code == 2 && out.is_empty() && err.contains(part), "{code} {out} {err}");
     };
     refused(&["--table", "count"], "did you mean --table counts?");

@@ -21,7 +21,7 @@ use tracing::{info, warn};
 /// Maximum time to claim markers.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Added to the checkpoint in a marker while only a part of it is written. Release 0.3.0 refuses such a marker as being ahead of the store.
+/// Added to the checkpoint in a marker while only a part of it is written.
 /// The number of written records is in a second marker, whose shard is `-1 - shard`.
 pub(super) const PARTIAL: u64 = 1 << 62;
 

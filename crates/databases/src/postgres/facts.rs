@@ -51,7 +51,7 @@ struct Column {
     /// The types of the attributes of each composite type in it, by that type's oid. Empty in the facts of 0.4.0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     composites: Entries,
-    /// In place of `labels`, if the enums are within composite types or ranges. 0.4.0 does not find these, and would take them for renamed.
+    /// In place of `labels`, if the enums are within composite types or ranges. Stored facts may lack these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inner_labels: Option<Digest>,
 }
@@ -187,7 +187,7 @@ impl Facts {
                         if layout.expects_exact_rows() {
                             return Err(unlogged(&change));
                         }
-                        // Earlier releases went on, so other tables only get a warning.
+                        // Other tables can go on, so they only get a warning.
                         warn!(
                             table = relation.name,
                             "{change}, and the rows that were read keep their old values: {START_OVER}"

@@ -15,7 +15,7 @@ const POSSIBLE_MS: Range<i64> = -62_135_596_800_000..253_402_300_800_000;
 /// The years 1900 to 2100. As microseconds, these numbers are within seven weeks of 1970-01-01.
 const LIKELY_MS: RangeInclusive<i64> = -2_208_988_800_000..=4_133_980_799_999;
 
-const AMBIGUOUS: Corrupt = "a timestamp may be in milliseconds, or in the microseconds of earlier releases: \
+const AMBIGUOUS: Corrupt = "a timestamp may be in milliseconds, or in microseconds: \
     set 'avro.dialect' to 'flink' for the first, or to 'highwater' for the second";
 
 /// Converts the numbers of one column to microseconds.
@@ -35,7 +35,8 @@ impl UnitGuess {
         let possible = if self.is_timestamp { POSSIBLE_MS } else { 0..DAY_MS };
         if !possible.contains(&number) {
             if !std::mem::replace(&mut self.has_warned, true) {
-                let what = "records of Avro have the microseconds of earlier releases, whose times near 1970-01-01 or midnight pass for milliseconds";
+                let what =
+                    "records of Avro have microseconds, whose times near 1970-01-01 or midnight pass for milliseconds";
                 warn_once(format!("{what}: read them with 'avro.dialect' = 'highwater'"));
             }
             return Ok(number);

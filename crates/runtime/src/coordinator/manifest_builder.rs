@@ -6,11 +6,10 @@ use crate::handover::feeder::FeedObject;
 use crate::legacy::partition_keys::partition_key;
 use crate::state::projections::choose_projection;
 use highwater_checkpoint::decide::{expired, superseded};
-use highwater_checkpoint::legacy::add_digests;
 use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_checkpoint::manifest::{
     AppendedRows, FailingRows, Manifest, SinkState, SourceState, SplitState, StepState, StoredLineage, Targets,
-    WaitingRows, lowest_version,
+    VERSION, WaitingRows,
 };
 use highwater_checkpoint::markers::MarkerCheck;
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
@@ -86,19 +85,19 @@ impl ManifestBuilder {
     pub fn new(plan: &Plan, workers: usize, beginning: &Beginning, names: SplitNames) -> Self {
         let sources: Vec<u32> = plan.sources().map(|(id, _)| id as u32).collect();
         let state_name = |step: &Step| beginning.state_name(&step.name).to_owned();
-        let states = plan.state_descriptors().into_iter().zip(plan.identities()).map(|((id, descriptor), identity)| {
+        let states = plan.state_descriptors().into_iter().map(|(id, descriptor)| {
             let step = &plan.steps[id];
             let state = StepState {
+                name: state_name(step),
                 descriptor,
                 watermark: beginning.mark_of(&step.name),
                 partition_key: partition_key(step),
                 projection: choose_projection(plan, id, beginning),
-                ..StepState::new(state_name(step), identity.stored())
+                ..StepState::default()
             };
             (id, state)
         });
-        let mut lineages = beginning.backfill.lineages(plan, state_name);
-        add_digests(&mut lineages, plan, &state_name);
+        let lineages = beginning.backfill.lineages(plan, state_name);
         let failing_rows = beginning.manifest.as_ref().map(|old| old.failing_rows.clone()).unwrap_or_default();
         let captions = describe_steps(plan);
         let (sink_keys, recent_keys) = describe_sink_keys(plan, beginning);
@@ -397,7 +396,7 @@ impl ManifestBuilder {
         });
         let steps: Vec<StepState> = self.steps.iter().map(|(_, state)| state.clone()).collect();
         Manifest {
-            version: lowest_version(&steps, &self.spilled),
+            version: VERSION,
             generation: self.generation,
             epoch,
             workers: self.unpublished_shards(&self.outputs).map(|shard| shard + 1).fold(self.workers, u32::max),
@@ -417,7 +416,7 @@ impl ManifestBuilder {
             recent_keys: self.recent_keys.clone(),
             appended: self.appended.clone(),
             choices: Some(self.choices.clone()),
-            revision: Some(self.choices.oldest().revision.number()),
+            revision: None,
             follower: None,
             created: wall,
         }

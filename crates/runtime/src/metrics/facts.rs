@@ -60,7 +60,7 @@ pub struct Facts {
     /// The sinks whose targets delay their writes. Each process reports its own.
     #[serde(default)]
     pub delays: Vec<(StepId, Delay)>,
-    /// The delays of kind [`DelayKind::Locked`]. A node of 0.4.0 could not parse facts that had them among the others.
+    /// The delays of kind [`DelayKind::Locked`], which are not among the others.
     #[serde(default)]
     pub locks: Vec<(StepId, Delay)>,
     /// The tables that are behind the others, sorted by state and name.
@@ -72,7 +72,7 @@ pub struct Facts {
     /// Their memory, as the memory limit counts it.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
-    /// True if all processes count the [delivery](WorkerFacts::delivery) of their sinks. Those of release 0.4.0 do not.
+    /// Always true. Without it, a node of the last release would not show the [delivery](WorkerFacts::delivery) of sinks.
     #[serde(default)]
     pub counts_delivery: bool,
     /// The steps, in the plan's order.
@@ -622,7 +622,6 @@ impl Facts {
         for other in processes {
             all.cpu_seconds = all.cpu_seconds.zip(other.cpu_seconds).map(|(sum, more)| sum + more);
             all.memory_bytes = all.memory_bytes.zip(other.memory_bytes).map(|(sum, more)| sum + more);
-            all.counts_delivery &= other.counts_delivery;
             all.store_latency = all.store_latency.into_iter().chain(other.store_latency).reduce(f64::max);
             all.startups.extend(other.startups);
             all.delays.extend(other.delays);

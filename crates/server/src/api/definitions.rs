@@ -80,7 +80,7 @@ struct TopologyQuery {
 
 /// List the pipelines with the topics, tables and paths that they read and write
 ///
-/// A version that an earlier release has stored is planned at the first request.
+/// A version that was stored without its footprint is planned at the first request.
 #[utoipa::path(get, path = "/topology", params(TopologyQuery), responses(
     (status = 200, description = "All pipelines, by name", body = [Deployed])))]
 async fn topology(

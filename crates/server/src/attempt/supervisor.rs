@@ -14,6 +14,7 @@ use crate::cluster::decide::{Action, Facts, LocalFollower, LocalState, Step, Sto
 use crate::cluster::log::ClusterLog;
 use crate::cluster::placement::Placement;
 use crate::cluster::record::{Definition, Ended, Event, Name, Outcome};
+use crate::cluster::releases::too_old;
 use crate::cluster::state::{Attempt, Pipeline, State};
 use crate::node::{Notification, Server};
 use crate::problem::Problem;
@@ -210,6 +211,10 @@ impl Supervisor {
                     let help = "servers of one cluster need names of their own, see --name; two clusters need two stores, see --store";
                     return Err(Error::new(ErrorKind::Fenced, reason.clone()).help(help));
                 }
+                if let Step::Refuse(node) = &step {
+                    self.leave();
+                    return Err(too_old(node));
+                }
                 let taken = self.take(step);
                 self.server.record_store_error(None, taken.as_ref().err());
                 if let Err(error) = taken {
@@ -258,7 +263,16 @@ impl Supervisor {
 
     fn take(&mut self, step: Step) -> Result<()> {
         match step {
-            Step::Yield(_) => Ok(()),
+            Step::Yield(_) | Step::Refuse(_) => Ok(()),
+            Step::Drain(node) => {
+                self.server.append(|state| {
+                    // It may have joined again with a newer program.
+                    let older = state.nodes.get(&node).filter(|known| known.node.is_too_old())?;
+                    older.drained.is_none().then(|| Event::Drain { node: node.clone() })
+                })?;
+                tracing::warn!("{}; it is drained, and submissions are refused until it stops", too_old(&node));
+                Ok(())
+            }
             Step::Join => {
                 tracing::info!("joins the cluster again");
                 self.server.rejoin()

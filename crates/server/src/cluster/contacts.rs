@@ -253,10 +253,12 @@ impl Contacts {
     }
 
     /// The nodes to which a heartbeat is due, once a second: all of them if this server leads, the leader if that is overdue.
+    /// Every server also has to find out whether a node that is too old is alive.
     pub fn heartbeat_targets<'a>(&'a self, state: &'a State, now: Duration) -> impl Iterator<Item = &'a state::Node> {
         let (is_leader, overdue) = (self.is_leader(state), now.saturating_sub(self.leader_seen_at) >= OVERDUE);
         let leader = state.leading().map(|leader| leader.joined);
-        self.reachable(state).filter(move |node| is_leader || overdue && Some(node.joined) == leader)
+        self.reachable(state)
+            .filter(move |node| is_leader || node.node.is_too_old() || overdue && Some(node.joined) == leader)
     }
 
     /// The heartbeat that this server sends now.

@@ -113,6 +113,10 @@ pub enum Action {
 pub enum Step {
     /// Shut down: another server has replaced this one. The text is the reason.
     Yield(String),
+    /// Leave and shut down: this node was there first, is alive, and is [too old](super::releases) for this server.
+    Refuse(Name),
+    /// Append that this node is drained: it has joined after this server, and is too old for it.
+    Drain(Name),
     /// Rejoin: this server was removed from the cluster.
     Join,
     /// Append a challenge to the leader of this term.
@@ -169,6 +173,7 @@ pub fn decide(facts: &Facts, now: Duration) -> Decision {
         decision.steps.push(step);
         return decision;
     }
+    decision.steps.extend(facts.state.nodes.values().filter_map(|node| facts.step_for_older(node, now)));
     let mut is_leader = false;
     if !facts.shutting_down {
         match facts.contacts.election_step(facts.state, now) {
@@ -244,6 +249,18 @@ impl Facts<'_> {
             }
             None if !self.shutting_down => Some(Step::Join),
             _ => None,
+        }
+    }
+
+    /// The step that keeps this server and `known` apart, if that node's release is too old.
+    fn step_for_older(&self, known: &Node, now: Duration) -> Option<Step> {
+        let name = || known.node.name.clone();
+        if !known.node.is_too_old() {
+            None
+        } else if known.joined < self.contacts.me().joined {
+            (self.contacts.health(known, now) == Health::Healthy).then(|| Step::Refuse(name()))
+        } else {
+            known.drained.is_none().then(|| Step::Drain(name()))
         }
     }
 

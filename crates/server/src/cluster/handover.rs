@@ -9,7 +9,6 @@
 
 pub mod watchdog;
 
-use super::features::Feature;
 use super::load::Loads;
 use super::placement::Placement;
 use super::record::{Ended, Event, FollowerPhase, HandoverStep, Name, Outcome};
@@ -91,9 +90,7 @@ fn follow_step(state: &State, pipeline: &Pipeline, placement: &Placement) -> Opt
     let first = desired.first_start.as_ref().is_some_and(|options| open.first_start.as_ref() != Some(&options.key));
     let standby = course == Course::Continue;
     let step = HandoverStep::Follow { attempt, spec, deployment, node, members, first, standby };
-    let is_obsolete = state.follower(pipeline).is_some()
-        || pipeline.rollback().is_some()
-        || state.node_without(Feature::Handover).is_some();
+    let is_obsolete = state.follower(pipeline).is_some() || pipeline.rollback().is_some();
     (!is_obsolete).then_some(step)
 }
 

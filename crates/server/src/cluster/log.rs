@@ -84,8 +84,7 @@ impl ClusterLog {
     /// after each conflict with another writer.
     ///
     /// # Errors
-    /// Those of `event`. `Invalid` if a node's release is too old for the event. `Unavailable` if the store does not respond: the record
-    /// may be in the log nevertheless.
+    /// Those of `event`. `Unavailable` if the store does not respond: the record may be in the log nevertheless.
     pub fn append(&mut self, at: Micros, event: impl Fn(&State) -> Result<Option<Event>>) -> Result<Option<u64>> {
         self.append_by(at, None, event)
     }
@@ -100,7 +99,6 @@ impl ClusterLog {
         loop {
             self.refresh()?;
             let Some(event) = event(&self.state)? else { return Ok(None) };
-            self.state.require_features_of(&event)?;
             if let Some(number) = self.journal.append_next(Record { at, by: by.map(str::to_owned), event })? {
                 self.catch_up();
                 self.progress.appended += 1;
@@ -313,31 +311,6 @@ mod tests {
         let error = log.join(0, &remote, |_, _, _| false).unwrap_err();
         assert!(error.to_string().contains("unable to reach this one"), "{error}");
         log.join(0, &Node { address: "https://10.0.0.2:1".to_owned(), ..remote }, |_, _, _| false).unwrap();
-    }
-
-    #[test]
-    fn a_new_use_of_a_feature_is_refused_until_the_older_node_is_upgraded() {
-        let mut log = ClusterLog::in_store(Store::in_memory(FOLDER)).unwrap();
-        let join_as = |log: &mut ClusterLog, version: &str| {
-            log.join(0, &Node { version: version.to_owned(), ..node("a", "it") }, |_, _, _| false).unwrap();
-        };
-        let set_standby = |log: &mut ClusterLog, pipeline: &str| {
-            let spec = Spec { standby: true, ..Spec::running(Deployment { version: 1, workers: 1, processes: 1 }) };
-            let event = Event::SetSpec { pipeline: Name::new(pipeline).unwrap(), spec, request: None };
-            log.append(0, |_| Ok(Some(event.clone())))
-        };
-        join_as(&mut log, "0.4.0");
-        set_standby(&mut log, "early").unwrap();
-
-        join_as(&mut log, "0.1.0");
-        let last = log.last();
-        let error = set_standby(&mut log, "late").unwrap_err().to_string();
-        assert_eq!(error, "a standby needs Highwater 0.4.0 on all nodes, and node 'a' runs an earlier release");
-        assert_eq!(log.last(), last);
-        set_standby(&mut log, "early").unwrap();
-
-        join_as(&mut log, "0.10.0");
-        set_standby(&mut log, "late").unwrap();
     }
 
     #[test]

@@ -4,9 +4,9 @@
 //! workers never depends on the placement, and a node may get more of them than it has slots. A node with enough memory comes
 //! before one with more free slots.
 
-use super::features::{Feature, is_older};
 use super::load::{Loads, process_memory};
 use super::record::{Deployment, Event, Member, Name, Spec};
+use super::releases::is_older;
 use super::state::{Follower, Node, Pipeline, State, nodes_of};
 use highwater_core::time::Epoch;
 use std::cmp::Reverse;
@@ -84,10 +84,10 @@ impl Placement {
             loads: Loads::of_deployment(pipeline, deployment, &first.name, &[]),
         };
         // a poison row can be isolated only on a single node
-        if first.mesh_ports.is_none() || pipeline.restarts(Some(recorded.record)).has_crashed() {
+        if pipeline.restarts(Some(recorded.record)).has_crashed() {
             return Some(whole);
         }
-        ready.retain(|other| other.node.version == first.version && other.node.mesh_ports.is_some());
+        ready.retain(|other| other.node.version == first.version);
         Some(whole.spread(pipeline, &ready, state, planned).unwrap_or(whole))
     }
 
@@ -170,9 +170,8 @@ impl Layout {
     /// slots of a node by the least, and has the fewest processes.
     fn choose(spec: &Spec, nodes: &[&Node]) -> Option<Layout> {
         let workers = spec.slots();
-        let may_be_unequal = nodes.first()?.node.has(Feature::SeveralProcessesPerNode);
         let layouts = (1..=workers.min(nodes.len() as u32)).flat_map(|nodes| {
-            let most = if may_be_unequal && nodes > 1 { nodes * PROCESSES_MAX } else { nodes };
+            let most = if nodes > 1 { nodes * PROCESSES_MAX } else { nodes };
             let counts = (nodes..=most).filter(move |processes| workers.is_multiple_of(*processes));
             counts.map(move |processes| Layout { nodes, processes, threads: workers / processes })
         });
@@ -257,10 +256,9 @@ mod tests {
     }
 
     #[test]
-    fn nodes_get_unequal_numbers_of_workers_unless_their_program_is_too_old() {
-        assert_eq!(describe(&choose(&cluster(&["0.4.0"; 2], 3, 1), &[])), "a2b1");
-        assert_eq!(describe(&choose(&cluster(&["0.4.0"; 2], 1, 9), &[])), "a6b3");
-        assert_eq!(describe(&choose(&cluster(&["0.1.0"; 2], 3, 1), &[])), "a3");
+    fn nodes_get_unequal_numbers_of_workers() {
+        assert_eq!(describe(&choose(&cluster(&["1"; 2], 3, 1), &[])), "a2b1");
+        assert_eq!(describe(&choose(&cluster(&["1"; 2], 1, 9), &[])), "a6b3");
     }
 
     #[test]
@@ -322,11 +320,9 @@ mod tests {
         assert_eq!(describe(&choose(&state, &[])), "a2");
     }
 
-    /// Releases up to 0.3.0 report the version 0.1.0.
     #[test]
     fn upgraded_pipeline_stays_on_upgraded_nodes() {
-        let current = env!("CARGO_PKG_VERSION");
-        for (old, new) in [("0.1.0", current), ("0.4.0", current), ("0.9.0", "0.10.0")] {
+        for (old, new) in [("1.0.0", "1.1.0"), ("0.9.0", "0.10.0")] {
             let mut state = cluster(&[new, old, new], 2, 1);
             let event = choose(&state, &[]).event(&state, &Name::new("p").unwrap(), None).unwrap();
             state.apply(9, &Record { at: 0, by: None, event });

@@ -1,6 +1,5 @@
 //! State of the cluster, folded from its log: the nodes, the leader, and each pipeline with its desired state, definitions and attempts.
 
-mod compatibility;
 mod followers;
 
 pub use followers::{Course, Follower};
@@ -286,7 +285,7 @@ impl State {
     }
 
     /// The event that moves `attempt` of pipeline `name`, unless it has ended or is stopping. The desired state is repeated, as for a
-    /// restart, which servers of earlier releases understand.
+    /// restart.
     pub fn rebalance(&self, name: &Name, attempt: u64) -> Option<Event> {
         let pipeline = self.pipelines.get(name)?;
         let recorded = pipeline.spec.as_ref()?;

@@ -11,13 +11,12 @@ pub(crate) mod sweep;
 pub use listing::VersionFile;
 
 use super::files::{self, CONTENTS};
-use crate::cluster::features::Feature;
 use crate::node::Server;
 use bytes::Bytes;
 use highwater_checkpoint::seal::checksum;
 use highwater_checkpoint::store::{Store, nonce};
 use highwater_core::batch::format_bytes;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Error, Result};
 use highwater_plan::{Plan, StepId, upstream};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,13 +119,10 @@ impl Project {
 }
 
 impl Server {
-    /// Stores the manifest `project`. While the cluster has an older node, the error is `NotFound`, like the answer of that node.
+    /// Stores the manifest `project`.
     pub(crate) fn announce(&self, mut project: Project) -> Result<Announced> {
         self.places.policy.interpreter()?;
         project.check()?;
-        if let Err(refusal) = self.state().require(Feature::PythonProject) {
-            return Err(Error::new(ErrorKind::NotFound, refusal.to_string()).help("upgrade all nodes first"));
-        }
         if project.origin.as_deref().map(Path::new).is_some_and(|origin| origin.is_relative() || !origin.is_dir()) {
             project.origin = std::env::current_dir().ok().map(|directory| directory.display().to_string());
         }

@@ -83,7 +83,11 @@ impl Server {
         let mut command = program()?;
         command.args(["state", if query.show || shown.is_some() { "show" } else { "ls" }]);
         command.arg(format!("--pipeline={}", definition.running_name(pipeline)));
-        command.args(shown).args(query.json.then_some("--json")).arg(&definition.store).current_dir(notes.path());
+        command
+            .args(shown)
+            .args(query.json.then_some("--format=json"))
+            .arg(&definition.store)
+            .current_dir(notes.path());
         let environment = ChildEnvironment { notes: notes.path().to_owned(), ..ChildEnvironment::default() };
         let output = self.output_of(command, &environment, TIMEOUT)?.map_err(|problem| problem.into_error())?;
         Ok(String::from_utf8_lossy(&output).into_owned())
@@ -107,7 +111,7 @@ impl Server {
         let job = Job {
             read_only: false,
             timeout: REMOVAL_TIMEOUT,
-            ..Job::planning(&["state", "rm", "--all", "--attempts-ended", "--json"])
+            ..Job::planning(&["state", "rm", "--all", "--attempts-ended", "--format=json"])
         };
         let removed = self.ask_child(&draft.placed(pipeline, &definition), &job)?;
         lock(&self.outdated).remove(pipeline);

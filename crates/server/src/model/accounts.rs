@@ -20,10 +20,10 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// The account of `step`. None unless it is a view, or a sink whose processes keep one.
+    /// The account of `step`. None unless it is a view or a sink.
     pub(crate) fn of_step(facts: &Facts, step: &StepFacts) -> Option<Delivery> {
         match step.role {
-            Role::Sink if facts.counts_delivery => {
+            Role::Sink => {
                 let delivery = step.delivery();
                 let DeliveryFacts { delivered_rows, waiting_rows, skipped_rows, .. } = delivery;
                 Some(Delivery {
@@ -38,10 +38,10 @@ impl Delivery {
         }
     }
 
-    /// The account of all sinks and views. None if that of one is unknown.
-    pub(crate) fn of_run(facts: &Facts) -> Option<Delivery> {
-        let mut outputs = facts.steps.iter().filter(|step| matches!(step.role, Role::Sink | Role::View));
-        outputs.try_fold(Delivery::default(), |all, step| Some(all.merged(Delivery::of_step(facts, step)?)))
+    /// The account of all sinks and views.
+    pub(crate) fn of_run(facts: &Facts) -> Delivery {
+        let outputs = facts.steps.iter().filter_map(|step| Delivery::of_step(facts, step));
+        outputs.fold(Delivery::default(), Delivery::merged)
     }
 
     fn merged(self, other: Delivery) -> Delivery {
@@ -76,7 +76,7 @@ pub struct TableAccount {
     pub reading: Option<Reading>,
     /// True for a sink or a materialized view
     pub is_written: bool,
-    /// Null if it is not written, or if a process of release 0.4.0 writes it
+    /// Null if it is not written
     pub delivery: Option<Delivery>,
 }
 
@@ -170,7 +170,7 @@ mod tests {
             step("hook", Role::Sink, &[3], WorkerFacts { rows_in: 10, delivery, ..idle() }),
             step("totals", Role::View, &[2], WorkerFacts { rows_in: 7, ..idle() }),
         ];
-        Facts { at: 9_000_000, counts_delivery: true, steps, ..Facts::default() }
+        Facts { at: 9_000_000, steps, ..Facts::default() }
     }
 
     #[test]
@@ -183,17 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn the_delivery_of_a_run_is_unknown_if_a_process_does_not_count_it() {
+    fn the_delivery_of_a_run_adds_up_its_sinks_and_views() {
         let all = Delivery { delivered_rows: 24, waiting_rows: 8, waiting_seconds: 7.0, skipped_rows: 2 };
-        assert_eq!(Delivery::of_run(&facts()), Some(all));
-
-        let mut released = serde_json::to_value(facts()).unwrap();
-        released.as_object_mut().unwrap().remove("counts_delivery");
-        let mixed = Facts::merged(vec![facts(), serde_json::from_value(released).unwrap()]).unwrap();
-        assert_eq!(Delivery::of_run(&mixed), None);
-        assert_eq!(
-            tables(&mixed)[2],
-            TableAccount { name: "hook".into(), is_written: true, ..TableAccount::default() }
-        );
+        assert_eq!(Delivery::of_run(&facts()), all);
     }
 }

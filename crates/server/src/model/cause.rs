@@ -77,7 +77,7 @@ pub enum Detail {
     Other,
 }
 
-// Released clients cannot parse a reason that they do not know, so a new kind of cause is a `Detail`.
+// The last release's client cannot parse a reason that they do not know, so a new kind of cause is a `Detail`.
 /// Kind of a cause
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]

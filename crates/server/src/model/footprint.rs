@@ -67,7 +67,7 @@ pub struct Deployed {
     pub version: Version,
     /// Null if it was not requested, or if `problem` says why it is not known
     pub footprint: Option<Footprint>,
-    /// The reason why a version from an earlier release cannot be planned
+    /// The reason why a version that was stored without its footprint cannot be planned
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
     /// Absent if it was not requested, or if the pipeline's processes did not answer in time

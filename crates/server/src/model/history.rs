@@ -90,7 +90,7 @@ impl Counts {
         let sum = |has_role: fn(Role) -> bool, count: fn(&WorkerFacts) -> u64| {
             facts.steps.iter().filter(|step| has_role(step.role)).flat_map(|step| &step.workers).map(count).sum()
         };
-        let delivery = Delivery::of_run(facts).unwrap_or_default();
+        let delivery = Delivery::of_run(facts);
         Counts {
             at: facts.at,
             attempt,
@@ -130,13 +130,13 @@ impl Histories {
             attempt,
             read: rate(|counts| counts.read),
             written: rate(|counts| counts.written),
-            delivered: delivery.and(rate(|counts| counts.delivered)),
-            skipped: delivery.and(rate(|counts| counts.skipped)),
+            delivered: rate(|counts| counts.delivered),
+            skipped: rate(|counts| counts.skipped),
             late: rate(|counts| counts.late),
             refused: rate(|counts| counts.refused),
             lag: workers().filter_map(|worker| worker.lag).reduce(|sum, lag| sum + lag),
-            waiting_rows: delivery.map(|delivery| delivery.waiting_rows),
-            waiting_seconds: delivery.map(|delivery| delivery.waiting_seconds),
+            waiting_rows: Some(delivery.waiting_rows),
+            waiting_seconds: Some(delivery.waiting_seconds),
             watermark_delay: watermark(facts).map(|mark| seconds(facts.at.saturating_sub(mark))),
             state_bytes: workers().map(|worker| worker.state_bytes).sum(),
             checkpoint_duration: checkpoints().map(|checkpoint| checkpoint.duration).reduce(f64::max),

@@ -217,7 +217,7 @@ impl Live {
             watermark: facts.and_then(watermark).map(format_micros),
             late_rows: sum(|worker| worker.late_rows),
             refused_rows: sum(|worker| worker.refused_rows),
-            delivery: facts.and_then(Delivery::of_run),
+            delivery: facts.map(Delivery::of_run),
             tables: facts.map(tables).unwrap_or_default(),
             steps: facts.iter().flat_map(|facts| (0..facts.steps.len()).map(|id| step(facts, id))).collect(),
             splits: facts.iter().flat_map(|facts| facts.splits.iter().map(|of| split(facts, of))).collect(),

@@ -191,7 +191,7 @@ impl Version {
             folder: definition.folder.clone(),
             directory: definition.directory.clone(),
             settings: definition.settings.clone(),
-            files: definition.named_files(),
+            files: definition.files.clone(),
             project: definition.project.clone(),
         }
     }

@@ -7,7 +7,6 @@ use crate::cluster::state::{Course, Pipeline, State};
 use crate::definition::submission::Submission;
 use crate::definition::upgrade::{DryRun, upgrade_options};
 use crate::node::Server;
-use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 
 /// The reason for a restart that a user has asked for.
@@ -73,14 +72,14 @@ impl Server {
         Some(spec)
     }
 
-    /// Completes `dry_run` with the way in which `submission` would replace the open attempt. It refuses what the log would refuse.
+    /// Completes `dry_run` with the way in which `submission` would replace the open attempt.
     pub(super) fn predict_handover(
         &self,
         mut dry_run: DryRun,
         accepted: &Accepted,
         submission: &Submission,
         checkpoint: Option<Epoch>,
-    ) -> Result<DryRun> {
+    ) -> DryRun {
         let obstacle = dry_run.restart_reason.take();
         let state = self.state();
         let pipeline = accepted.name.clone();
@@ -88,21 +87,17 @@ impl Server {
         let mut versions = known.into_iter().flat_map(|known| &known.versions);
         let same = versions.rfind(|(_, known)| known.definition.is_same(&accepted.definition));
         let version = same.map_or(u64::MAX, |(version, _)| *version);
-        let define = Event::Define { pipeline: pipeline.clone(), version, definition: accepted.definition.clone() };
-        if same.is_none() {
-            state.require_features_of(&define)?;
-        }
+        let define = Event::Define { pipeline, version, definition: accepted.definition.clone() };
 
         let defined = state_after(&state, define);
         let Some(spec) = self.replacement(&defined, accepted, submission, version, checkpoint, obstacle) else {
-            return Ok(dry_run);
+            return dry_run;
         };
         if known.and_then(Pipeline::open).is_some() {
             dry_run.handover = spec.keeps.is_none() && spec.restart.is_none();
             dry_run.restart_reason.clone_from(&spec.restart);
         }
-        state.require_features_of(&Event::SetSpec { pipeline, spec, request: None })?;
-        Ok(dry_run)
+        dry_run
     }
 
     /// The reason why the cluster could not run a follower for `spec` beside the open attempt of pipeline `name`.

@@ -1,4 +1,4 @@
-//! `highwater reconcile` between MySQL and PostgreSQL. A repaired copy must be what the mirror itself had written.
+//! `highwater state reconcile` between MySQL and PostgreSQL. A repaired copy must be what the mirror itself had written.
 
 use super::{Server, mirror_between, numbers};
 use crate::support::postgres::{self, unique};
@@ -95,7 +95,8 @@ fn start(folder: &Path, copy: &str, table: &str) -> Program {
 /// The results for the tables.
 #[track_caller]
 fn reconcile(folder: &Path, flags: &str, code: i32) -> Value {
-    let mut run = Program::start(folder, &format!("reconcile pipeline.sql --output json --log off {flags}"), None);
+    let mut run =
+        Program::start(folder, &format!("state reconcile pipeline.sql --format json --log off {flags}"), None);
     assert_eq!(run.wait().code(), Some(code));
     serde_json::from_str::<Value>(&run.log()).unwrap()["tables"].take()
 }

@@ -152,7 +152,7 @@ fn verify_compares_the_newest_rows_of_keys() {
         (in_directory(server::local(&folder)), "SELECT id % 50, id % 50 FROM g"),
     ] {
         let sql = sql_of("(k BIGINT, n BIGINT, PRIMARY KEY (k) NOT ENFORCED)", &table, "", query);
-        succeed(highwater("verify", &sql, tempfile::tempdir().unwrap().path()).args(["--kills", "2"]));
+        succeed(highwater("dev verify", &sql, tempfile::tempdir().unwrap().path()).args(["--kills", "2"]));
     }
 }
 

@@ -18,8 +18,8 @@ fn advised_commands_show_what_was_asked_for() {
         listing(FOLLOWED) + "SET 'checkpoint_retain' = '1000'; SELECT n + 7000 AS n FROM numbers;",
     )
     .unwrap();
-    let first = Advice::new(&machine.follow("ls")).command("submit");
-    assert_eq!(machine.provoke("describe p").command("submit"), first);
+    let first = Advice::new(&machine.follow("status")).command("submit");
+    assert_eq!(machine.provoke("status p").command("submit"), first);
     machine.follow(&format!("{} --wait", first.replace("FILE", "p.sql")));
     machine.expect_numbers(&[1]);
     machine.follow("stop p");
@@ -32,16 +32,16 @@ fn advised_commands_show_what_was_asked_for() {
 
     // The command that fails, the advised one, its file, and a part of what that prints.
     for (mistake, command, file, expected) in [
-        ("describe zzqqx", "status", "", "stopped"),
+        ("status zzqqx", "status", "", "stopped"),
         ("rollback p --to 9", "status p", "", "p.sql"),
-        ("node drain zzqqx", "server node ls", "", "ready"),
-        ("query p SELECT(1)", "status p --why", "", "stopped"),
+        ("server node drain zzqqx", "server node ls", "", "ready"),
+        ("show rows p SELECT(1)", "status p --why", "", "stopped"),
         ("run own.sql --fall-back-to 999999", "state ls", "own.sql", "checkpoint"),
         ("check unknown.sql", "show functions", "", "tumble"),
-        ("functions zzqqx", "show functions", "", "tumble"),
+        ("show functions zzqqx", "show functions", "", "tumble"),
         ("check taken.sql", "show functions", "", "lower"),
         ("check show.sql", "show tables", "p.sql", "numbers"),
-        ("replay p", "state replay", "", "7001"),
+        ("state replay p", "state replay", "", "7001"),
     ] {
         let shown = machine.follow(&machine.provoke(mistake).command(command).replace("FILE", file));
         assert!(shown.contains(expected), "{mistake}: {shown}");
@@ -66,7 +66,7 @@ fn advised_flags_of_commands_name_what_was_meant() {
     }
 
     // The command that fails, the same without its mistake, the advised flag, and a part of what is printed with it.
-    let replay = "replay two.sql --set checkpoint_store=own";
+    let replay = "state replay two.sql --set checkpoint_store=own";
     for (mistake, command, flag, expected) in [
         ("state ls own --pipeline frist", "state ls own", "--pipeline", "checkpoint"),
         ("state ls two.sql", "state ls two.sql", "--set", "checkpoint"),
@@ -84,8 +84,10 @@ fn advised_flags_of_commands_name_what_was_meant() {
     machine.follow(&format!("{scaled} {}", machine.provoke(scaled).flag("--workers", 1)));
     machine.expect_numbers(&[0, 1, 2]);
 
-    machine.follow(&machine.provoke("context use test").command("server context set").replace("URL", &machine.address));
-    assert!(machine.follow("ls --context test").contains("running"));
+    machine.follow(
+        &machine.provoke("server context use test").command("server context set").replace("URL", &machine.address),
+    );
+    assert!(machine.follow("status --context test").contains("running"));
 }
 
 #[test]
@@ -105,7 +107,7 @@ fn advised_starts_resume_with_each_row_once() {
 
     machine.follow("stop p");
     machine.append(3..4);
-    machine.follow(&machine.provoke("query p SELECT(1)").command("start"));
+    machine.follow(&machine.provoke("show rows p SELECT(1)").command("start"));
     machine.wait_for_copies(4);
 }
 
@@ -167,7 +169,7 @@ fn advised_declaration_of_an_inferred_table_gives_the_same_rows() {
     let inferred = "CREATE TABLE t WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json');";
     let query = "SELECT n + 7000 AS n FROM t;";
     let machine = Machine::new(&[("in.jsonl", "{\"n\":1}\n"), ("inferred.sql", &format!("{inferred} {query}"))]);
-    let (_, out, said) = machine.run(&["explain", "inferred.sql"]);
+    let (_, out, said) = machine.run(&["show", "plan", "inferred.sql"]);
     let declaration = machine.follow(&Advice::new(&(out + &said)).command("show tables").replace('…', "inferred.sql"));
 
     fs::write(machine.path("declared.sql"), format!("{declaration} {query}")).unwrap();

@@ -175,7 +175,9 @@ fn advice_for_a_slot_that_holds_the_log_drops_it() {
         &[1],
     );
     machine.follow("stop p");
-    let why = wait_for("slot", || Some(machine.run(&["why", "p"]).1).filter(|why| why.contains("replication slot")));
+    let why = wait_for("slot", || {
+        Some(machine.run(&["status", "p", "--why"]).1).filter(|why| why.contains("replication slot"))
+    });
 
     machine.follow(&Advice::new(&why).command("rm"));
     assert_eq!(database.sql("SELECT count(*) FROM pg_replication_slots"), "0");
@@ -253,7 +255,7 @@ fn advice_for_a_restored_store_repeats_the_rows_since_the_savepoint_and_loses_no
         machine.follow("stop own.sql");
     };
     copy_up_to(5);
-    machine.follow("savepoint own.sql five");
+    machine.follow("state save own.sql five");
     assert!(
         Command::new("cp").arg("-a").args(["own", "backup"].map(|name| machine.path(name))).status().unwrap().success()
     );

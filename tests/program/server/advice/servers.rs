@@ -56,8 +56,10 @@ fn advised_commands_make_the_files_of_a_protected_server() {
     machine.spawn(machine.command(&Vec::from_iter(protected.split(' '))));
 
     machine.environment = vec![("HIGHWATER_TOKEN", token.trim().to_owned())];
-    let trust =
-        machine.provoke("ls").command("server context set").replace("NAME URL", &format!("test {}", machine.address));
+    let trust = machine
+        .provoke("status")
+        .command("server context set")
+        .replace("NAME URL", &format!("test {}", machine.address));
     machine.follow(&trust.replace("FILE", "certs/ca.pem"));
-    assert!(machine.follow("ls --context test").contains("no pipelines"));
+    assert!(machine.follow("status --context test").contains("no pipelines"));
 }

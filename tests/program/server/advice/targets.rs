@@ -73,7 +73,7 @@ fn advice_for_a_target_with_the_rows_of_an_earlier_key_refills_it() {
     target.define("m", "n + 5, 100 * n");
     target.machine.follow("submit p.sql --wait");
 
-    target.machine.follow(&format!("submit p.sql --wait {}", target.note_of("ls").flag("--refill", 1)));
+    target.machine.follow(&format!("submit p.sql --wait {}", target.note_of("status").flag("--refill", 1)));
     target.expect_rows("6|100 7|200");
 }
 

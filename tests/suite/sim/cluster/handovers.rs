@@ -2,9 +2,9 @@
 
 use super::followers::{BROKEN, FROZEN_TIMEOUT, OBSTRUCTED};
 use super::{BACKFILL, FAULTS, MACHINES, RESTORE, TICK, World, pipeline};
-use highwater::cluster::log::ClusterLog;
-use highwater::cluster::record::{Deployment, Event, FollowerPhase, Spec};
-use highwater::cluster::state::{Attempt, Pipeline};
+use highwater_server::cluster::log::ClusterLog;
+use highwater_server::cluster::record::{Deployment, Event, FollowerPhase, Spec};
+use highwater_server::cluster::state::{Attempt, Pipeline};
 use highwater_testkit::depth;
 use std::time::Duration;
 
@@ -144,17 +144,11 @@ fn a_version_that_fails_or_is_called_off_leaves_the_running_attempt_alone() {
 }
 
 #[test]
-fn an_obstacle_or_an_older_node_leads_to_a_restart() {
+fn an_obstacle_leads_to_a_restart() {
     let mut scene = Scene::new(0, &version(1));
     scene.submit(&version(OBSTRUCTED));
     scene.run_until_version(OBSTRUCTED);
     assert_eq!(scene.pipeline().attempts[0].restart.as_ref().unwrap().1, "the results differ");
-    scene.world.upgrades = true;
-    scene.world.off.remove(&3);
-    scene.world.run_for(RESTORE);
-    scene.submit(&version(2));
-    scene.run_until_version(2);
-    assert_eq!(scene.pipeline().followers.len(), 1);
 }
 
 #[test]

@@ -4,8 +4,8 @@ use super::keyed_sinks::store_of;
 use super::{World, rows_of_view, view, wait_for_rows, with};
 use crate::support::landing::newest_manifest;
 use crate::support::pipeline::for_seeds;
-use highwater::checkpoint::manifest::{Manifest, StepState, lowest_version};
-use highwater::runtime::StartOptions;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_runtime::StartOptions;
 use rand::RngExt;
 
 const USERS: &str = "SELECT age, team FROM users";
@@ -74,7 +74,7 @@ fn columns_of_tables_and_aggregates_are_stored_once_and_restored_on_any_number_o
             }
             run.stop();
             assert_eq!(kept_bytes(&world), 0, "{:#?}", manifest(&world).steps);
-            assert_eq!(manifest(&world).version, 3);
+            assert!(manifest(&world).steps.iter().any(|state| state.projection.is_some()));
         }
     });
 }
@@ -89,7 +89,7 @@ fn a_view_that_keeps_the_rows_of_its_old_query_stores_them_from_then_on() {
         for id in [3, 4] {
             check_view(&mut world, &adults, with(|options| options.from_now = true), &[(id, Some((2, 7)))], USERS);
             assert!(kept_bytes(&world) > 0);
-            assert!(manifest(&world).version < 3);
+            assert!(manifest(&world).steps.iter().all(|state| state.projection.is_none()));
         }
         check_view(&mut world, USERS, with(|options| options.recompute = true), &[(1, None)], USERS);
         assert_eq!(kept_bytes(&world), 0);
@@ -110,17 +110,5 @@ fn stored_rows_are_dropped_once_they_are_a_projection_and_do_not_come_back() {
             check_view(&mut world, query, StartOptions::default(), &[], query);
             assert_eq!(kept_bytes(&world) == 0, sums.is_empty(), "run {user} with {}", world.settings);
         }
-    }
-}
-
-#[test]
-fn an_operator_version_that_release_0_3_lacks_raises_the_version_of_the_manifest() {
-    for (kind, version, expected) in
-        [("upsert", 1, 1), ("upsert", 2, 1), ("upsert", 3, 3), ("sort", 1, 1), ("sort", 2, 3)]
-    {
-        let mut state = StepState::new("step".into(), String::new());
-        state.descriptor.kind = kind.into();
-        state.descriptor.version = version;
-        assert_eq!(lowest_version(&[state], &[]), expected, "{kind} {version}");
     }
 }

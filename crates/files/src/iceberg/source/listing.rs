@@ -319,7 +319,7 @@ impl<'a> Listing<'a> {
         let changes = self.compare(step, &mut cache)?;
         if !follow.reads_changes && changes.iter().any(|(_, change)| change.retracts || change.other.is_some()) {
             let net_of = Vec::from_iter(changes.into_iter().map(|(file, change)| (without_statistics(&file), change)));
-            // 0.3.0 would read this one file, but refuses the format
+            // This file is not read. It is a part of the split's name, which checkpoints have stored.
             let file = ContentFile { format: "a split of Highwater 0.4".into(), ..ContentFile::clone(&net_of[0].0) };
             return Ok(vec![SplitName { file: Some(Arc::new(file)), net_of, ..new.without_file }]);
         }

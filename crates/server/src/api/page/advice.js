@@ -29,7 +29,7 @@ function repairControl({ repair }, flag, values) {
 
 /**
  * Commands without the program's name, each with its counterpart. `NAME` is a placeholder of the server, and no pipeline here.
- * Stored errors and older nodes use the earlier names.
+ * Errors in the cluster's log may have the names that commands had when they were stored.
  */
 const COMMANDS = [
   [/^start \S+$/, ({ action }) => control("Start", action, "Start")],

@@ -4,7 +4,6 @@
 //! current ones. None of them comes back, so the processes of a follower are never started twice.
 
 use super::{Attempt, Pipeline, SpecRecord, State};
-use crate::cluster::features::Feature;
 use crate::cluster::record::{FollowerPhase, HandoverStep, Spec};
 use highwater_core::time::Micros;
 use highwater_start::inheritance::Successor;
@@ -173,10 +172,6 @@ impl State {
 
     /// The reason why `pipeline` can have no follower, as far as every node can tell without the leader.
     pub fn follower_obstacle(&self, pipeline: &Pipeline) -> Option<String> {
-        // Such a node would place no follower if it became the leader.
-        if let Some(node) = self.node_without(Feature::Handover) {
-            return Some(format!("node '{node}' runs a release before {}", Feature::Handover.since()));
-        }
         if self.nodes.values().all(|node| node.drained.is_some()) {
             return Some("all nodes are drained".to_owned());
         }
@@ -195,6 +190,6 @@ impl State {
     /// The open attempt of `pipeline`, if it can go on under `spec`.
     pub fn attempt_to_keep<'a>(&self, pipeline: &'a Pipeline, spec: &Spec) -> Option<&'a Attempt> {
         let open = pipeline.open().filter(|open| open.deployment == Some(spec.deployment()))?;
-        (self.course(pipeline)? != Course::Stop && self.node_without(Feature::Handover).is_none()).then_some(open)
+        (self.course(pipeline)? != Course::Stop).then_some(open)
     }
 }

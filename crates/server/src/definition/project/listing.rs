@@ -56,7 +56,7 @@ impl Server {
         let (_, definition) = self.version_of(name, version)?;
         let project = definition.project.as_deref().map(|project| self.project(project)).transpose()?;
         let mut files = project.map(|project| project.files).unwrap_or_default();
-        for (path, content) in self.kept_files(&definition.named_files())?.0 {
+        for (path, content) in self.kept_files(&definition.files)?.0 {
             let chunks = vec![checksum(&content)];
             let has_name = |known: &String| Path::new(known).file_name() == Path::new(&path).file_name();
             if !files.iter().any(|(known, file)| has_name(known) && file.chunks == chunks) {

@@ -1,11 +1,11 @@
-//! The commands under their present and their earlier names.
+//! The commands print JSON with `--format json`.
 
 use super::{COPY, Machine};
 use serde_json::Value;
 use std::fs;
 
 #[test]
-fn commands_print_the_same_json_under_both_names() {
+fn commands_print_json() {
     let machine = Machine::new(&[("one.sql", "SELECT 1 AS n;")]);
     machine.append(0..3);
     let view = "SET 'unbounded_state' = 'true'; CREATE MATERIALIZED VIEW v AS SELECT n FROM numbers;";
@@ -18,7 +18,6 @@ fn commands_print_the_same_json_under_both_names() {
     machine.wait_for_copies(3);
     assert_eq!(json("run one.sql --format json")["n"], 1);
     assert_eq!(json("status --watch --format json")[0]["name"], "p");
-    assert_eq!(json("top --output json")[0]["name"], "p");
     assert!(json("status p --why --format json").is_array());
     let rows = machine.ask(&["show", "rows", "p", "SELECT count(*) FROM v", "--format", "json"]);
     assert_eq!(serde_json::from_str::<Value>(&rows).unwrap()["rows"][0][0], 3);
@@ -31,24 +30,23 @@ fn commands_print_the_same_json_under_both_names() {
     json("stop p --format json");
     json("state save p kept --format json");
 
-    // The last word points to a part that does not change with time.
-    for (now, earlier, part) in [
-        ("status", "ls --output json", "/0/status"),
-        ("status p", "describe p --output json", "/versions"),
-        ("status p --why", "why p --output json", "/0/cause"),
-        ("show plan p", "explain p --output json", ""),
-        ("show plan p.sql", "explain p.sql --format json", ""),
-        ("show tables p.sql", "tables p.sql --format json", ""),
-        ("show functions tumble", "functions tumble --format json", ""),
-        ("state ls p", "state ls p --json", ""),
-        ("state show p", "state show p --output json", ""),
-        ("server node ls", "node ls --output json", "/0/name"),
-        ("server audit", "audit --output json", ""),
-        ("server context ls", "context ls --output json", ""),
+    // The last word points to a part that must be there.
+    for (command, part) in [
+        ("status", "/0/status"),
+        ("status p", "/versions"),
+        ("status p --why", "/0/cause"),
+        ("show plan p", ""),
+        ("show plan p.sql", ""),
+        ("show tables p.sql", ""),
+        ("show functions tumble", ""),
+        ("state ls p", ""),
+        ("state show p", ""),
+        ("server node ls", "/0/name"),
+        ("server audit", ""),
+        ("server context ls", ""),
     ] {
-        let printed = json(&format!("{now} --format json"));
-        assert!(printed.pointer(part).is_some(), "{now}: {printed}");
-        assert_eq!(printed.pointer(part), json(earlier).pointer(part), "{now}");
+        let printed = json(&format!("{command} --format json"));
+        assert!(printed.pointer(part).is_some(), "{command}: {printed}");
     }
     assert!(json("server token ann --format json")["token"].is_string());
     assert_eq!(json("server certs a=127.0.0.1 --format json")["node"], "a");
