@@ -68,8 +68,7 @@ fn steps_of_query(plan: &Plan, output: StepId) -> BTreeSet<StepId> {
 
 /// For each sink and view, a text that differs between two plans if its results or its states do.
 pub(super) fn shapes(plan: &Plan) -> BTreeMap<String, String> {
-    let states: BTreeMap<StepId, String> =
-        plan.identities().iter().map(|identity| (identity.step, identity.stored())).collect();
+    let states = plan.state_descriptors();
     let lineages = plan.lineages(|step| step.name.clone());
     let describe = |id: StepId| {
         let step = &plan.steps[id];

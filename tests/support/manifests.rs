@@ -1,9 +1,12 @@
 //! The manifests that runs of a plan would write, without any objects or positions.
 
-use highwater::checkpoint::legacy::add_digests;
-use highwater::checkpoint::manifest::{Manifest, StepState, StoredLineage};
-use highwater::checkpoint::store::Store;
-use highwater::plan::{Lineage, Plan};
+use arrow::datatypes::{DataType, Field, Schema};
+use highwater_checkpoint::manifest::legacy::StoredTable;
+use highwater_checkpoint::manifest::{Manifest, SinkState, StepState, StoredLineage};
+use highwater_checkpoint::store::Store;
+use highwater_plan::state::tables::{Content, ROWS};
+use highwater_plan::state::{Columns, StateDescriptor};
+use highwater_plan::{Lineage, Plan, StepId};
 use serde_json::json;
 
 /// The manifest has no fingerprint, so its states are matched as they are after an edit elsewhere in the definition.
@@ -13,15 +16,14 @@ pub fn manifest_of(plan: &Plan) -> Manifest {
         "steps": [], "sources": [], "sinks": [], "state": [], "outputs": [],
     });
     let mut manifest: Manifest = serde_json::from_value(empty).unwrap();
-    for (descriptor, identity) in plan.state_descriptors().into_values().zip(plan.identities()) {
-        manifest.steps.push(StepState { descriptor, ..StepState::new(identity.name.clone(), identity.stored()) });
+    for (id, descriptor) in plan.state_descriptors() {
+        manifest.steps.push(StepState { name: plan.steps[id].name.clone(), descriptor, ..StepState::default() });
     }
     let outputs = plan.outputs_by_step();
     for (id, Lineage { rows, keys, keys_of_state, .. }) in plan.lineages(|step| step.name.clone()) {
         let stored = StoredLineage { rows, keys, keys_of_state, outputs: outputs[id].clone(), ..Default::default() };
         manifest.lineages.insert(plan.steps[id].name.clone(), stored);
     }
-    add_digests(&mut manifest.lineages, plan, &|step| step.name.clone());
     let read = write_and_read(&manifest);
     assert_eq!(read, manifest);
     read
@@ -29,18 +31,52 @@ pub fn manifest_of(plan: &Plan) -> Manifest {
 
 /// As [`manifest_of`], with only the fields that 0.3.0 has.
 pub fn released_manifest_of(plan: &Plan) -> Manifest {
-    as_released(manifest_of(plan))
+    as_released(manifest_of(plan), plan)
 }
 
-/// Removes the descriptors and the canonical lineages.
-pub fn as_released(mut manifest: Manifest) -> Manifest {
+/// Replaces the descriptors of `plan` by a table of each state, and all digests by ones that no plan has.
+pub fn as_released(mut manifest: Manifest, plan: &Plan) -> Manifest {
     manifest.has_descriptors = false;
-    manifest.steps.iter_mut().for_each(|state| state.descriptor = Default::default());
-    for stored in manifest.lineages.values_mut() {
-        *stored =
-            StoredLineage { outputs: stored.outputs.clone(), legacy: stored.legacy.clone(), ..Default::default() };
+    manifest.fingerprint = "ab".repeat(32);
+    for (id, sink) in plan.sinks() {
+        let step = plan.steps[id].name.clone();
+        manifest.sinks.push(SinkState { step, table: sink.table.clone(), ..SinkState::default() });
     }
-    write_and_read(&manifest)
+    for stored in manifest.lineages.values_mut() {
+        let old = json!({ "rows": "old", "keys": "old", "keys_of_state": "old", "outputs": stored.outputs });
+        *stored = serde_json::from_value(old).unwrap();
+    }
+    let mut manifest = write_and_read(&manifest);
+    let ids = (0..plan.steps.len()).filter(|id| plan.steps[*id].has_state());
+    for (id, state) in ids.zip(&mut manifest.steps) {
+        state.identity = format!("state{id}-rows{id}");
+        state.tables.extend(table_of(plan, id, &std::mem::take(&mut state.descriptor)));
+    }
+    manifest
+}
+
+/// A table as step `id` writes it, without the columns that its operator appends.
+fn table_of(plan: &Plan, id: StepId, descriptor: &StateDescriptor) -> Option<(String, StoredTable)> {
+    let declaration = plan.declaration(id);
+    let block = declaration.tables.block_of(ROWS)?;
+    let columns = descriptor.columns.iter().enumerate().filter(|(_, column)| column.input == block.input);
+    let columns = columns.map(|(n, column)| (n, Field::new(&column.name, column.data_type.clone(), true)));
+    let columns = Vec::from_iter(columns);
+    let mut fields = vec![Field::new("bound", DataType::Int64, true); block.offset];
+    let schema = match (block.content, declaration.columns) {
+        (Content::Key, _) => {
+            let key = descriptor.key.iter().filter_map(|key| columns.iter().find(|(n, _)| n == key));
+            fields.extend(key.map(|(_, field)| field.clone()));
+            Schema::new(fields).into()
+        }
+        (_, Columns::Aggregate(spec)) => spec.partial_schema().unwrap(),
+        _ => {
+            fields.extend(columns.into_iter().map(|(_, field)| field));
+            Schema::new(fields).into()
+        }
+    };
+    let keys = if matches!(block.content, Content::NamedRows) { descriptor.key.clone() } else { Vec::new() };
+    Some((ROWS.to_owned(), StoredTable { schema, keys }))
 }
 
 fn write_and_read(manifest: &Manifest) -> Manifest {

@@ -4,11 +4,13 @@
 //! branch: from its last record back, through the checkpoint that each generation restored, as far as records and
 //! manifests are kept.
 
+use crate::legacy::{read_tables, translate};
 use crate::log::{Binding, Committed, Log, Record};
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, StoredLineage};
 use crate::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
+use highwater_plan::{Plan, is_comparable_fingerprint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +46,9 @@ pub struct RecordedEpochs {
     /// Names of the splits, by table and number, including splits that were found after the checkpoint.
     pub names: BTreeMap<String, BTreeMap<u32, String>>,
     /// Fingerprints of the plans that ran these epochs, each once.
-    pub fingerprints: Vec<String>,
+    fingerprints: Vec<String>,
+    /// The checkpoint that has recorded the last of them.
+    end: Manifest,
     /// True if queries were added, changed or computed again after the checkpoint. Their past is in no recorded epoch.
     pub has_changes: bool,
 }
@@ -110,10 +114,20 @@ impl RecordedEpochs {
         }
         checkpoint.iter().for_each(note);
         let has_changes = checkpoint.as_ref().is_some_and(|first| is_changed(first, &last));
-        let mut fingerprints = vec![last.fingerprint];
+        let mut fingerprints = vec![last.fingerprint.clone()];
         fingerprints.extend(generations(&log, records));
         fingerprints.dedup();
-        Ok(RecordedEpochs { checkpoint, bindings, ended, names, fingerprints, has_changes })
+        checkpoint.iter_mut().try_for_each(|manifest| read_tables(manifest, store))?;
+        Ok(RecordedEpochs { checkpoint, bindings, ended, names, fingerprints, end: last, has_changes })
+    }
+
+    /// True if `plan` has run all these epochs. Where their fingerprints are of another version, only its queries are compared.
+    pub fn are_of_plan(&self, plan: &Plan) -> bool {
+        let (comparable, others): (BTreeSet<_>, BTreeSet<_>) =
+            self.fingerprints.iter().partition(|stored| is_comparable_fingerprint(stored));
+        let mut end = self.end.clone();
+        translate(&mut end, plan);
+        !self.has_changes && end.is_of_plan(plan) && comparable.len() <= 1 && others.len() <= 1
     }
 
     /// The checkpoints within the range after which a watermark was lowered.
@@ -190,7 +204,13 @@ fn first_of_newest(store: &Store, chain: &[Committed<'_>], last: &Manifest, reco
 /// True if a query or the input of a table has changed between two checkpoints.
 fn is_changed(earlier: &Manifest, later: &Manifest) -> bool {
     let mut pairs = earlier.sources.iter().flat_map(|old| later.sources.iter().map(move |new| (old, new)));
-    !earlier.has_lineages_of(later) || pairs.any(|(old, new)| old.table == new.table && old.input != new.input)
+    // Captions may be reworded by any release.
+    let [before, after] = [earlier, later].map(|manifest| {
+        manifest.lineages.iter().map(|(name, stored)| {
+            (name, StoredLineage { caption: String::new(), legacy: Default::default(), ..stored.clone() })
+        })
+    });
+    !before.eq(after) || pairs.any(|(old, new)| old.table == new.table && old.input != new.input)
 }
 
 /// The checkpoint record that binds epoch `until`, or the newest one.

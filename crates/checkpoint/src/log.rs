@@ -25,7 +25,7 @@ pub enum Record {
         generation: u64,
         /// Number of its workers.
         workers: u32,
-        /// The plan's fingerprint, in hex digits.
+        /// The plan's [fingerprint](highwater_plan::Plan::stored_fingerprint).
         fingerprint: String,
         /// The checkpoint that it restores; none if it begins with empty state.
         restores: Option<Epoch>,

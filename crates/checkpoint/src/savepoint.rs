@@ -14,6 +14,7 @@ use bytes::Bytes;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros};
+use highwater_plan::is_comparable_fingerprint;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -188,7 +189,9 @@ pub(crate) fn recent_change_of_plan(log: &Log) -> Option<[u64; 2]> {
         Record::Start { fingerprint, .. } => Some((*number, fingerprint)),
         _ => None,
     }));
-    let [(before, _), (after, _)] = starts.array_windows().rfind(|[(_, old), (_, new)]| old != new)?;
+    // An upgrade that brings another version of the fingerprint is no change of the plan.
+    let differ = |old: &str, new: &str| old != new && is_comparable_fingerprint(old) == is_comparable_fingerprint(new);
+    let [(before, _), (after, _)] = starts.array_windows().rfind(|[(_, old), (_, new)]| differ(old, new))?;
     (newest - after <= RECENT_RECORDS).then_some([*before, *after])
 }
 

@@ -17,6 +17,7 @@ mod sandbox;
 #[cfg(feature = "wasm")]
 use crate::groups;
 #[cfg(feature = "wasm")]
+use crate::type_text;
 use arrow::array::{Array, ArrayRef, make_array, new_empty_array};
 #[cfg(feature = "wasm")]
 use arrow::buffer::NullBuffer;
@@ -71,8 +72,9 @@ impl DeclaredFunction {
     /// left out: they only decide whether there is a result, and may be raised while saved states are kept.
     pub fn digest(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
-        let types: Vec<&DataType> = self.arguments.iter().map(|(_, data_type)| data_type).collect();
-        let declared = format!("{types:?} {:?} {:?} {}\n", self.states, self.returns, self.strict);
+        let types = type_text::of_types(self.arguments.iter().map(|(_, data_type)| data_type));
+        let (states, returns) = (type_text::of_types(&self.states), type_text::of_type(&self.returns));
+        let declared = format!("{types} {states} {returns} {}\n", self.strict);
         hasher.update(declared.as_bytes());
         hasher.update(&self.code);
         *hasher.finalize().as_bytes()

@@ -6,7 +6,7 @@ use highwater_broker::entry::{Committed, JournalEntry, TopicPartition};
 use highwater_broker::server::Server;
 use highwater_broker::{Config, batch};
 use highwater_checkpoint::decide::{parts_of, superseded};
-use highwater_checkpoint::legacy::match_steps;
+use highwater_checkpoint::legacy::read_tables;
 use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
 use highwater_checkpoint::manifest::{Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION};
 use highwater_checkpoint::object::{self, ObjectRef, Section};
@@ -22,7 +22,6 @@ use highwater_files::file::file_split::FileSplit;
 use highwater_kafka::progress::Marker;
 use highwater_kafka::source::PartitionRange;
 use highwater_kafka::staged::{self, Staged};
-use highwater_plan::Identity;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -205,7 +204,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         workers: 2,
         fingerprint: "ab".repeat(32),
         has_descriptors: false,
-        steps: vec![StepState { watermark: Watermark::at(5), ..StepState::new("count".into(), "ef".repeat(32)) }],
+        steps: vec![StepState { name: "count".into(), watermark: Watermark::at(5), ..StepState::default() }],
         sources: vec![SourceState {
             input: None,
             table: "t".into(),
@@ -250,7 +249,7 @@ fn manifest(bytes: &[u8]) -> bool {
     let _ = store.put(&known.path, Bytes::copy_from_slice(bytes));
     let Ok(manifest) = Manifest::read(&store, &known) else { return false };
     let _ = superseded(&manifest.state);
-    let _ = match_steps(&manifest.steps, &[Identity::of("count", &"ef".repeat(32)), Identity::of("new", "")]);
+    let _ = read_tables(&mut manifest.clone(), &store);
     for own in [groups_of(0, 1), groups_of(1, 3)] {
         let _ = parts_of(&manifest.state, &own);
     }

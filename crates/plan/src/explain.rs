@@ -110,7 +110,7 @@ impl Plan {
         shown
     }
 
-    pub(crate) fn draw_tree(&self) -> String {
+    fn draw_tree(&self) -> String {
         let tick = match self.settings.tick {
             Tick::Every(every) => humantime::format_duration(every).to_string(),
             Tick::Rows(rows) => format!("{rows} rows"),
@@ -587,7 +587,7 @@ impl Plan {
     pub fn explain_json(&self) -> Value {
         let shown = self.with_parentheses();
         let steps: Vec<Value> = shown.steps.iter().enumerate().map(|(id, step)| shown.step_json(id, step)).collect();
-        let fingerprint = blake3::Hash::from_bytes(self.fingerprint()).to_hex().to_string();
+        let fingerprint = self.stored_fingerprint();
         let mut description = json!({ "pipeline": self.settings.name, "fingerprint": fingerprint, "steps": steps });
         if !self.notes.is_empty() {
             description["notes"] = json!(self.notes);

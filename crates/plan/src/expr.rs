@@ -233,22 +233,6 @@ impl Expr {
         self.0.children().into_iter().for_each(|part| Expr(Arc::clone(part)).collect_columns(found));
     }
 
-    /// The inputs of a lineage digest that `Display` omits: the code digests of user-defined functions, and the shape of the tree, since `a
-    /// - (b - c)` prints without parentheses.
-    pub(crate) fn unprinted_parts(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        let mut arities = Vec::new();
-        deep::with_stack(&self.0, || {
-            self.collect_digests(&mut found);
-            let mut open = vec![self.printable(false)];
-            while let Some(part) = open.pop() {
-                arities.push(part.children().len());
-                open.extend(part.children().into_iter().cloned());
-            }
-        });
-        found.into_iter().map(|(_, digest)| digest.to_string()).chain([format!("{arities:?}")]).collect()
-    }
-
     /// Adds the name and digest of each function in this expression that has a digest, in order.
     fn collect_digests(&self, found: &mut Vec<(String, blake3::Hash)>) {
         let own = self.0.downcast_ref::<ScalarFunctionExpr>().map(|call| call.fun());
@@ -490,11 +474,6 @@ impl AggregateCall {
         AggregateCall { label: Some(label.into()), ..self }
     }
 
-    /// The call, shown with its arguments.
-    pub(crate) fn without_label(self) -> Self {
-        AggregateCall { label: None, ..self }
-    }
-
     /// Sets whether a sum is NULL while it is out of range, rather than an error. Its state then has more digits than its result.
     pub fn with_null_for_overflow(&self, is_null: bool) -> Self {
         AggregateCall { overflow_is_null: is_null && wide_sums::can_overflow(&self.function), ..self.clone() }
@@ -506,15 +485,6 @@ impl AggregateCall {
             *expr = expr.with_null_for_failures()?;
         }
         Ok(self)
-    }
-
-    /// Changes how the call is shown: each column `n` is replaced by the expression `value(n, name)`. The call still computes the same.
-    pub fn with_display_columns(&self, value: impl Fn(usize, &str) -> Expr) -> Result<Self> {
-        let mut call = self.clone();
-        for expr in call.expressions_mut() {
-            *expr = expr.replace_columns(&value)?;
-        }
-        Ok(call)
     }
 
     /// The arguments and the filter.
@@ -607,20 +577,6 @@ impl AggregateCall {
             matches!(self.function.fun().name(), "any_value" | "first_value" | "last_value" | "listagg" | "string_agg");
         let is_flat = |fields: Vec<FieldRef>| fields.iter().all(|field| !field.data_type().is_nested());
         !follows_order && self.function.state_fields().is_ok_and(is_flat)
-    }
-
-    /// As [`Expr::unprinted_parts`], for the aggregate, its arguments and its filter; and how it treats NULL.
-    pub(crate) fn unprinted_parts(&self) -> Vec<String> {
-        let own = self.function.fun().inner().downcast_ref::<AggregateFunction>().and_then(AggregateFunction::digest);
-        let of_arguments = self.arguments.iter().chain(&self.filter).flat_map(Expr::unprinted_parts);
-        let nulls_first: Vec<bool> = self.function.order_bys().iter().map(|sort| sort.options.nulls_first).collect();
-        let nulls = format!("{nulls_first:?} {}", self.function.ignore_nulls());
-        let exact = self.is_exact.then(|| "exact".to_owned());
-        of_arguments
-            .chain([nulls])
-            .chain(exact)
-            .chain(own.map(|digest| blake3::Hash::from(digest).to_string()))
-            .collect()
     }
 }
 

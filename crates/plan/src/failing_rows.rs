@@ -2,7 +2,6 @@
 
 use crate::canonical::{Encoder, Formula, Mode, Scope, named_columns, node};
 use crate::expr::{Expr, OverCall};
-use crate::legacy::digest_of_texts;
 use crate::{Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, StepId, stateless_inputs, upstream};
 use arrow::datatypes::Schema;
 use highwater_core::batch::Batch;
@@ -14,37 +13,30 @@ use std::collections::BTreeSet;
 pub struct LeavingOut {
     /// The step.
     pub step: StepId,
-    /// The name under which a manifest counts those rows.
+    /// A digest of its expressions, under which a manifest counts those rows. Steps with equal digests leave out the same rows.
     pub digest: String,
     /// The expressions that decide which rows.
-    pub(crate) expressions: Vec<Fallible>,
+    expressions: Vec<Fallible>,
 }
 
 /// An expression or window function that may fail.
 #[derive(Debug)]
-pub(crate) struct Fallible {
-    pub formula: Formula,
+struct Fallible {
+    formula: Formula,
     /// A digest of the formula, its guards and the exact types of its casts.
     digest: String,
-    /// The text by which 0.3.0 knows it.
-    pub text: String,
 }
 
 impl Fallible {
-    fn new(text: String, schema: &Schema, encode: impl FnOnce(&mut Encoder, Scope) -> String) -> Fallible {
+    fn new(schema: &Schema, encode: impl FnOnce(&mut Encoder, Scope) -> String) -> Fallible {
         let mut encoder = Encoder { includes_code: false, ..Encoder::new(Mode::Formula) };
         let formula = node("formula", [encode(&mut encoder, Scope { columns: &named_columns(schema), schema })]);
         let digest = node(&formula, encoder.guards.iter().chain(&encoder.casts));
-        Fallible { formula: Formula { digest: formula, guards: encoder.guards }, digest, text }
+        Fallible { formula: Formula { digest: formula, guards: encoder.guards }, digest }
     }
 }
 
 impl LeavingOut {
-    /// A digest of its expressions. Steps with equal digests leave out the same rows.
-    pub fn canonical_digest(&self) -> String {
-        node("leaving out", BTreeSet::from_iter(self.expressions.iter().map(|expression| &expression.digest)))
-    }
-
     /// True if it would leave out rows that have passed the `guarded` formula with NULL, because it lacks one of its guards.
     pub fn has_unguarded(&self, guarded: &Formula) -> bool {
         self.expressions.iter().any(|own| guarded.is_guarded_form_of(&own.formula))
@@ -95,7 +87,7 @@ impl Plan {
                 _ => Vec::from_iter(self.source_of_failing_rows(id).map(|_| id).filter(|id| self.reads_changes(*id))),
             };
             let expressions: Vec<Fallible> = deciding.iter().flat_map(|step| self.expressions_of(*step)).collect();
-            let digest = digest_of_texts(&expressions.iter().map(|expression| expression.text.clone()).collect());
+            let digest = node("leaving out", BTreeSet::from_iter(expressions.iter().map(|own| &own.digest)));
             (!deciding.is_empty()).then_some(LeavingOut { step: id, digest, expressions })
         };
         let steps = (0..self.steps.len()).filter(|_| self.settings.expression_errors == ExpressionErrors::BadRecord);
@@ -113,7 +105,7 @@ impl Plan {
         formulas.filter(|formula| !formula.guards.is_empty()).collect()
     }
 
-    pub(crate) fn expressions_over_changes(&self) -> impl Iterator<Item = Fallible> {
+    fn expressions_over_changes(&self) -> impl Iterator<Item = Fallible> {
         self.computing_over_changes().flat_map(|step| self.expressions_of(step))
     }
 
@@ -125,13 +117,11 @@ impl Plan {
     fn expressions_of(&self, id: StepId) -> Vec<Fallible> {
         let step = &self.steps[id];
         let input = &self.steps[step.inputs[0].from].schema;
-        let of_call = |call: &OverCall| {
-            Fallible::new(call.to_string(), input, |encoder, scope| encoder.window_function(call, scope))
-        };
+        let of_call = |call: &OverCall| Fallible::new(input, |encoder, scope| encoder.window_function(call, scope));
         let mut found: Vec<Fallible> = step.action.window_functions().iter().map(of_call).collect();
         let mut add = |expr: &Expr, schema: &Schema| {
             if expr.computes() {
-                found.push(Fallible::new(expr.to_string(), schema, |encoder, scope| encoder.expr(expr, scope)));
+                found.push(Fallible::new(schema, |encoder, scope| encoder.expr(expr, scope)));
             }
         };
         if let Action::Transform(stages) = &step.action {

@@ -1,6 +1,6 @@
 //! Keeps the names of columns that the planner has generated, such as `__common_expr_1`, out of messages.
 //!
-//! The names themselves must stay: released checkpoints identify steps by texts that have them.
+//! The names themselves must stay: the formulas in stored descriptors refer to columns by name.
 
 use crate::{Action, Step, StepId, Transform};
 use highwater_core::error::Error;

@@ -13,7 +13,7 @@ use highwater_connector::column_lists::COLUMN_LIST;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The options that say which table outside a sink writes. Its address may change with a failover.
-pub(crate) const TARGET_OPTIONS: [&str; 4] = ["path", "topic", "table-name", "table"];
+const TARGET_OPTIONS: [&str; 4] = ["path", "topic", "table-name", "table"];
 
 /// The digests of a step's rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Plan {
     }
 
     fn lineage_of_sink(&self, id: StepId, sink: &SinkStep, whole: &[Trace], from_state: &Trace) -> Lineage {
-        // The column lists follow from the other columns, and earlier releases had none.
+        // The column lists follow from the other columns.
         let schema = &self.steps[id].schema;
         let width = schema.index_of(COLUMN_LIST).ok();
         let rows = width.map_or_else(|| whole[id].digest(), |width| whole[id].digest_of(0..width));

@@ -56,7 +56,7 @@ pub fn digest_of(copy: &MirrorCopy) -> String {
     let version = copy.from.get(TABLE_VERSION.name).map_or("", |option| &option.text);
     hasher.update(format!("{}\0{version}\0", copy.sink).as_bytes());
     for column in &copy.table.columns {
-        hasher.update(format!("{}\0{}\0", column.name, column.data_type).as_bytes());
+        hasher.update(format!("{}\0{}\0", column.name, crate::state::encode_type(&column.data_type)).as_bytes());
     }
     for (name, option) in &copy.into {
         hasher.update(format!("{name}\0{}\0", option.text).as_bytes());

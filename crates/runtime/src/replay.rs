@@ -264,8 +264,7 @@ fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<Vec<Match>> {
     let mut on_server = plan.clone();
     let full_path = plan.settings.checkpoint_store.as_ref().and_then(|store| std::fs::canonicalize(store).ok());
     on_server.settings.checkpoint_store = full_path.map(|path| path.display().to_string());
-    let fingerprints = [plan, &on_server].map(|plan| blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string());
-    if recorded.has_changes || recorded.fingerprints.iter().any(|known| !fingerprints.contains(known)) {
+    if !recorded.are_of_plan(plan) && !recorded.are_of_plan(&on_server) {
         warn!("the definition or a setting is not what it was when these epochs were recorded: rows may differ");
     }
     Ok(matches)

@@ -8,6 +8,7 @@ use highwater_checkpoint::legacy::may_be_unlisted;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::Context;
 use highwater_core::time::SystemClock;
+use highwater_plan::state::Kind;
 use highwater_plan::{Action, Plan, Position};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,18 +60,20 @@ impl Fit {
 
         // An old checkpoint may have had a sink that it does not list, but not one with a new step.
         let mut added = BTreeSet::new();
-        for (identity, matched) in plan.identities().iter().zip(&matches) {
-            let outputs = &outputs[identity.step];
-            let Some(state) = stored.steps.iter().find(|state| matched.takes.as_ref() == Some(&state.name)) else {
+        for ((id, planned), matched) in plan.state_descriptors().into_iter().zip(&matches) {
+            let outputs = &outputs[id];
+            let Some(state) = checkpoint.steps.iter().find(|state| matched.takes.as_ref() == Some(&state.name)) else {
                 misfit.has_new_steps |= outputs.iter().any(is_listed);
                 added.extend(outputs.iter().filter(|output| !is_listed(output)));
                 misfit.may_have_new_steps |=
                     stored.lineages.is_empty() && outputs.iter().any(|output| !exactly_once.contains(output));
                 continue;
             };
-            misfit.alters_results |= identity.alters_results(&state.identity) && identity.takes(&state.identity);
+            // The versions of a collection differ in the rounding of the window functions that are computed from it.
+            misfit.alters_results |=
+                planned.kind() == Some(Kind::CollectionInput) && planned.version != state.descriptor.version;
             let differences = &matched.differences;
-            let has_other_columns = if let Action::Upsert { every, .. } = plan.steps[identity.step].action {
+            let has_other_columns = if let Action::Upsert { every, .. } = plan.steps[id].action {
                 // A table has the columns that any query reads. Only an arrival order cannot always be added to its rows.
                 let adds_order = differences.added.iter().any(|name| Position::is_column(name));
                 let is_lost = adds_order && (every || stored.lineages.is_empty());

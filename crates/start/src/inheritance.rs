@@ -5,6 +5,7 @@ use highwater_checkpoint::object::{ObjectRef, SectionInfo, SectionKind};
 use highwater_connector::Delivery;
 use highwater_core::state::groups_of;
 use highwater_core::time::Epoch;
+use highwater_plan::state::encode_type;
 use highwater_plan::{Plan, StepId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashSet};
@@ -87,9 +88,10 @@ impl Successor {
 pub fn sink_digests(plan: &Plan) -> impl Iterator<Item = (StepId, String)> {
     plan.sinks().filter(|(_, sink)| sink.delivery == Delivery::ExactlyOnce).filter_map(|(id, sink)| {
         let records = sink.sink.staging()?.records();
-        let columns = Vec::from_iter(records.fields().iter().map(|field| (field.name(), field.data_type())));
+        let columns = records.fields().iter().map(|field| (field.name(), encode_type(field.data_type())));
         let target = (&sink.connector, &sink.target.name, &sink.target.address);
-        let text = format!("{:?}", (&plan.steps[id].name, target, &sink.key, sink.sink.single(), columns));
+        let text =
+            format!("{:?}", (&plan.steps[id].name, target, &sink.key, sink.sink.single(), Vec::from_iter(columns)));
         Some((id, blake3::hash(text.as_bytes()).to_hex()[..12].to_owned()))
     })
 }

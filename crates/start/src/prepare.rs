@@ -111,7 +111,7 @@ impl Preparation<'_> {
         let plan = self.plan;
         self.start.beginning = Beginning {
             incarnation: self.stored.incarnation.clone(),
-            fingerprint: blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string(),
+            fingerprint: plan.stored_fingerprint(),
             first: self.stored.next_epoch,
             wall: self.stored.wall,
             skips: self.stored.skips.clone(),
@@ -327,6 +327,7 @@ impl Preparation<'_> {
 
     /// Only the sinks are left to decide, because the follower has its state.
     fn take_over(&mut self, mut last: Manifest) {
+        translate(&mut last, self.plan);
         if let Some(obstacle) = self.lowering(&last).obstacle() {
             self.start.obstacle = Some(obstacle);
             return;

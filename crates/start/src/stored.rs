@@ -9,6 +9,7 @@ use crate::lost_future::{due_checks, renumber_unchecked_records, retain_checks};
 use crate::options::StartFrom;
 use crate::suspect::Skip;
 use highwater_checkpoint::control::LeftBacklog;
+use highwater_checkpoint::legacy::read_tables;
 use highwater_checkpoint::log::{Committed, Log, Record};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::markers::{self, MarkerCheck};
@@ -137,6 +138,9 @@ impl Stored {
         if let Some(committed) = committed {
             stored.checkpoint = Some(Manifest::read(store, &committed.manifest_ref())?);
             stored.has_ended = committed.ended;
+        }
+        if let Some(manifest) = &mut stored.checkpoint {
+            read_tables(manifest, stored.savepoint_store.as_ref().unwrap_or(store))?;
         }
         if let (StartFrom::Latest, Some(manifest), Some(left)) = (from, &mut stored.checkpoint, &stored.left_at_stop) {
             manifest.mark_published(left);

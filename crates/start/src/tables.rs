@@ -2,7 +2,7 @@
 
 use highwater_plan::{Plan, StepId};
 
-/// The name of an absent table's only split. In a checkpoint it means that the table needs a snapshot; earlier releases refuse it.
+/// The name of an absent table's only split. In a checkpoint it means that the table needs a snapshot.
 pub const AWAITED_SNAPSHOT: &str = "awaited snapshot";
 
 /// True if the rows of other sources are looked up in source `id`.

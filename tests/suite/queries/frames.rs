@@ -3,9 +3,11 @@
 
 use super::ordered_steps::check;
 use crate::row;
+use crate::support::manifests::manifest_of;
 use crate::support::pipeline::{Row, SECOND, Shape, Table, assert_same, batch, expected, for_seeds, plan, run, texts};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use highwater::connector::builtin::Builtin;
+use highwater_checkpoint::decide::match_states;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -250,18 +252,17 @@ fn interval_joins_find_the_rows_that_have_a_partner() {
 
 #[test]
 fn running_totals_take_the_state_of_all_rows_and_give_none_back() {
-    let identity = |settings: &str| {
+    let planned = |settings: &str| {
         let text = format!(
             "SET 'unbounded_state' = 'true'; {settings}
              CREATE TABLE t (v BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');
              SELECT sum(v) OVER (ORDER BY ts) FROM t EMIT ON WINDOW CLOSE;"
         );
-        plan(&text, &Builtin::default()).identities().remove(0)
+        plan(&text, &Builtin::default())
     };
-    let (of_totals, of_rows) = (identity(""), identity("SET 'state_ttl' = '1 day';"));
-    assert!(of_totals.takes(&of_rows.stored()) && !of_rows.takes(&of_totals.stored()));
-    let of_first = identity("SET 'plan_revision' = '1';");
-    assert!(of_totals.takes(&of_first.stored()) && !of_first.takes(&of_totals.stored()));
+    let (of_totals, of_rows) = (planned(""), planned("SET 'state_ttl' = '1 day';"));
+    let takes = |plan, stored| match_states(&manifest_of(stored), plan).unwrap()[0].takes.is_some();
+    assert!(takes(&of_totals, &of_rows) && !takes(&of_rows, &of_totals));
 }
 
 #[test]

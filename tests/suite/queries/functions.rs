@@ -6,8 +6,9 @@ use crate::support::pipeline::{SHAPES, Shape, Table, assert_same, expected, for_
 use highwater::connector::builtin::Builtin;
 use highwater::connector::extensions::Extensions;
 use highwater::connector::memory::MemorySink;
-use highwater::error::{Error, ErrorKind, report};
+use highwater::error::{Error, ErrorKind};
 use highwater::sql::{self, Text};
+use highwater_core::error::report;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -339,23 +340,23 @@ fn the_code_is_part_of_the_plan() {
 
 #[test]
 fn the_state_of_an_aggregate_is_that_of_its_code() {
-    let identities = |module: &str, options: &str| {
+    let descriptors = |module: &str, options: &str| {
         let sql = format!(
             "CREATE AGGREGATE FUNCTION f(n BIGINT) RETURNS BIGINT STATE (sum BIGINT) LANGUAGE wasm AS '{module}' {options};
              SELECT f(n) FROM (VALUES (1), (2)) AS t (n) EMIT FINAL;"
         );
         let plan = sql::plan(Text { name: "p.sql", sql: &sql }, &[], &Builtin::default()).unwrap();
-        plan.identities()
+        plan.state_descriptors()
     };
     let folder = tempfile::tempdir().unwrap();
     let other = folder.path().join("squares.wasm").display().to_string();
     let text = fs::read_to_string(functions::example("squares.wat")).unwrap().replace("i64.mul", "i64.add");
     fs::write(&other, wat::parse_str(text).expect("it is WebAssembly")).unwrap();
     let own = functions::example("squares.wasm").display().to_string();
-    let first = identities(&own, "");
+    let first = descriptors(&own, "");
     assert_eq!(first.len(), 1);
-    assert_eq!(first, identities(&own, "WITH ('fuel' = '7')"));
-    assert_ne!(first, identities(&other, ""));
+    assert_eq!(first, descriptors(&own, "WITH ('fuel' = '7')"));
+    assert_ne!(first, descriptors(&other, ""));
 }
 
 #[test]

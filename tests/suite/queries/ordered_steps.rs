@@ -140,21 +140,6 @@ const WITH_TTL: &str = "
     CREATE TABLE out (v BIGINT) WITH ('connector' = 'blackhole');
     INSERT INTO out SELECT sum(v) OVER (PARTITION BY id ORDER BY ts) FROM t;";
 
-/// Stored state finds its step by the same texts that the fingerprint hashes.
-#[test]
-fn fingerprints_are_those_of_release_f470350() {
-    for (text, fingerprint) in [
-        (ALL_KINDS, "e514aa59f3fef4850be616ad8a6075a576cec47da7ff674c270680b44269c82d"),
-        (WITH_TTL, "f518541ab542bfee8fab76e3a4ef3a10a15dd04c6bce97bc831e5e9bc5c7bb64"),
-    ] {
-        // the defaults that Flink's dialect had then
-        let text = format!(
-            "SET 'plan_revision' = '1'; SET 'idle_timeout' = '1m'; SET 'max_future' = '24h'; SET 'when_all_idle' = 'hold'; {text}"
-        );
-        assert_eq!(plan(&text, &Builtin::default()).explain_json()["fingerprint"], fingerprint);
-    }
-}
-
 #[test]
 fn explain_shows_keys_order_and_state() {
     let explained = [ALL_KINDS, WITH_TTL].map(|text| plan(text, &Builtin::default()).explain_json());

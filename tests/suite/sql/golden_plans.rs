@@ -1,18 +1,16 @@
 //! Compares the plans of the repository's definitions with the golden files in golden_plans/.
 //!
-//! A checkpoint finds each step's state by digests of the plan, so a planner that gives other digests loses the state of running
-//! pipelines. Each definition is planned as a query that was restored from 0.3.0, which [`summary`] describes, and as a new one, whose
-//! [`descriptors`] are in the folder of that name.
+//! A checkpoint finds each step's state by its descriptor, so a planner that gives other descriptors loses the state of running
+//! pipelines. Each definition is planned by the current rules and by the old ones that stores may have, as [`summary`] describes.
 //!
 //! | variable | effect |
 //! |---|---|
-//! | `HIGHWATER_SOAK=1` | Plans every revision, and not only one of those that share a plan. Use it after a change of the planner. |
+//! | `HIGHWATER_SOAK=1` | Plans by all old rules, and not only by one of those that share a plan. Use it after a change of the planner. |
 //! | `UPDATE_GOLDEN_PLANS=1` | Records new and edited definitions. Another plan for the same text still fails. |
-//! | `UPDATE_GOLDEN_PLANS=all` | Accepts other plans, too. Read the diff: a changed `state` line loses the state of released stores. |
+//! | `UPDATE_GOLDEN_PLANS=all` | Accepts other plans, too. Read the diff: a changed line can lose stored state. |
 
 mod connectors;
 mod definitions;
-mod descriptors;
 mod matching;
 mod summary;
 
@@ -29,29 +27,24 @@ fn parse_golden(text: &str) -> BTreeMap<&str, &str> {
 }
 
 fn describe_change(definition: &Definition, recorded: &str, found: &str) -> String {
-    let plan = definition.plan(None).map_or_else(|error| error.to_string(), |plan| plan.explain_text());
+    let plan = definition.plan(Default::default()).map_or_else(|error| error.to_string(), |plan| plan.explain_text());
     format!("{}\nwas\n{recorded}\nand is\n{found}\n{plan}\n", definition.title)
 }
 
 fn check(group: &str, definitions: &[Definition]) {
-    let plans_all = highwater_testkit::is_soak() || update_mode() == "all";
-    check_file(group, definitions, |definition, recorded| match recorded {
-        Some(recorded) if !plans_all && summary::has_recorded_plans(definition, recorded) => recorded.to_owned(),
-        _ => summary::summarize(definition),
+    let update = std::env::var("UPDATE_GOLDEN_PLANS").unwrap_or_default();
+    let plans_all = highwater_testkit::is_soak() || !update.is_empty();
+    check_file(&format!("rules/{group}"), &update, definitions, |definition, recorded| {
+        if plans_all { summary::of_all_rules(definition) } else { summary::of_recorded_rules(definition, recorded) }
     });
-    check_file(&format!("descriptors/{group}"), definitions, |definition, _| descriptors::summarize(definition));
+    check_file(&format!("descriptors/{group}"), &update, definitions, |definition, _| summary::of_states(definition));
 }
 
-fn update_mode() -> String {
-    std::env::var("UPDATE_GOLDEN_PLANS").unwrap_or_default()
-}
-
-/// Compares the golden file of `group` with what `summarize` says of each definition, given the summary that is recorded.
-fn check_file(group: &str, definitions: &[Definition], summarize: impl Fn(&Definition, Option<&str>) -> String) {
-    let path = format!("tests/suite/sql/golden_plans/{group}.txt");
+/// Compares the golden file `name` with what `summarize` says of each definition, given the summary that is recorded.
+fn check_file(name: &str, update: &str, definitions: &[Definition], summarize: impl Fn(&Definition, &str) -> String) {
+    let path = format!("tests/suite/sql/golden_plans/{name}.txt");
     let golden = fs::read_to_string(&path).unwrap_or_default();
     let recorded = parse_golden(&golden);
-    let update = update_mode();
 
     let mut entries = Vec::new();
     let mut new = Vec::new();
@@ -59,7 +52,10 @@ fn check_file(group: &str, definitions: &[Definition], summarize: impl Fn(&Defin
     let mut details = String::new();
     for definition in definitions {
         let title = definition.title.as_str();
-        let found = summarize(definition, recorded.get(title).copied());
+        let found = summarize(definition, recorded.get(title).copied().unwrap_or_default());
+        if found.is_empty() && !recorded.contains_key(title) {
+            continue;
+        }
         match recorded.get(title) {
             None => new.push(title),
             Some(recorded) if *recorded != found => {

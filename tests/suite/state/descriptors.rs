@@ -4,10 +4,11 @@ mod random_edits;
 
 use crate::support::manifests::{manifest_of, released_manifest_of};
 use crate::support::pipeline::plan;
-use highwater::checkpoint::decide::{Match, Verdict, match_states};
-use highwater::checkpoint::legacy::translate;
 use highwater::connector::builtin::Builtin;
 use highwater::plan::Plan;
+use highwater_checkpoint::decide::{Match, Verdict, match_states};
+use highwater_checkpoint::legacy::translate;
+use highwater_checkpoint::manifest::Manifest;
 use std::fs;
 
 const FOLDER: &str = "tests/suite/state/descriptors";
@@ -148,6 +149,54 @@ fn manifest_without_lineages_gets_them_only_for_what_may_be_old() {
     translate(&mut manifest, &plan_of(&format!("{old}; CREATE MATERIALIZED VIEW v AS SELECT max(a) AS m FROM t")));
     assert_eq!(Vec::from_iter(manifest.lineages.keys()), ["count by g", "sink o0"]);
     assert!(manifest.predates_lineages() && manifest.lineages["count by g"].is_exact());
+}
+
+#[test]
+fn states_of_equal_structure_are_paired_only_where_their_steps_are_certain() {
+    let sum = |sink: &str, filter: u32| {
+        let table = format!("CREATE TABLE {sink} WITH ('connector' = 'blackhole')");
+        format!("{table} AS SELECT g, sum(a) AS s FROM t WHERE c > {filter} GROUP BY g")
+    };
+    let [x, y, z] = [sum("x", 1), sum("y", 2), sum("z", 3)];
+    let with_outputs = released_manifest_of(&plan_of(&format!("{x}; {y}")));
+    let with_sinks = Manifest { lineages: Default::default(), ..with_outputs.clone() };
+    let bare = Manifest { sinks: Vec::new(), ..with_sinks.clone() };
+    let taken = |manifest: &Manifest, queries: &[&str]| {
+        let matches = match_states(manifest, &plan_of(&queries.join("; "))).unwrap();
+        let place =
+            |matched: &Match| manifest.steps.iter().position(|state| matched.takes.as_ref() == Some(&state.name));
+        Vec::from_iter(matches[..queries.len()].iter().map(place))
+    };
+
+    assert_eq!(taken(&bare, &[&x, &y]), [Some(0), Some(1)]);
+    assert_eq!(taken(&with_sinks, &[&z, &x, &y]), [None, Some(0), Some(1)]);
+    assert_eq!(taken(&with_outputs, &[&y, &z, &x]), [Some(1), None, Some(0)]);
+    assert_eq!(taken(&with_outputs, &[&y]), [Some(1)]);
+    assert_eq!(taken(&bare, &[&z, &x, &y]), [None; 3]);
+    assert_eq!(taken(&with_sinks, &[&y, &x]), [None; 2]);
+    assert_eq!(taken(&with_sinks, &[&y]), [None]);
+
+    // An edit under the old release has left the names in another order than the steps.
+    let mut renamed = bare.clone();
+    renamed.steps[0].name.push_str(" #3");
+    renamed.steps[1].name = "sum by g".into();
+    assert_eq!(taken(&renamed, &[&x, &y]), [Some(0), Some(1)]);
+}
+
+#[test]
+fn fingerprint_without_a_version_is_of_the_plan_with_the_same_queries() {
+    let query = "SELECT g, sum(a) AS s FROM t WHERE c > 0 GROUP BY g";
+    let plan = plan_of(query);
+    let mut manifest = Manifest { fingerprint: "ab".repeat(32), ..manifest_of(&plan) };
+    for edited in
+        [query.replace("> 0", "> 1"), format!("{query} HAVING sum(a) > 1"), format!("{query}; SELECT a FROM t")]
+    {
+        let edited = plan_of(&edited);
+        translate(&mut manifest, &edited);
+        assert!(!manifest.is_of_plan(&edited));
+    }
+    translate(&mut manifest, &plan);
+    assert_eq!(manifest.fingerprint, plan.stored_fingerprint());
 }
 
 #[test]

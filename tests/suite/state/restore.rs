@@ -1,36 +1,38 @@
 //! Operators thrown away and made again from their deltas: from then on they say what one says that was left alone.
 
 use crate::support::functions;
+use crate::support::manifests::manifest_of;
 use crate::support::pipeline::{Row, SECOND, Table, batch, for_seeds, plan, texts};
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, TimestampMicrosecondArray};
 use arrow::buffer::Buffer;
 use arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef};
-use highwater::batch::keys::split_by_key;
-use highwater::batch::wire;
-use highwater::checkpoint::decide::Verdict;
-use highwater::checkpoint::legacy::match_steps;
-use highwater::checkpoint::manifest::StepState;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::operator::aggregate::{Aggregate, Feed};
-use highwater::operator::cumulate::CumulateAggregate;
-use highwater::operator::distinct::DistinctKeys;
-use highwater::operator::hop::HopAggregate;
-use highwater::operator::join::Join;
-use highwater::operator::late::late_rows;
-use highwater::operator::pre_aggregate::{PreAggregate, PreAggregation};
-use highwater::operator::rank::Rank;
-use highwater::operator::session::assign::AssignSessions;
-use highwater::operator::session::{PreSessions, SessionAggregate};
-use highwater::operator::transform::Transforms;
-use highwater::operator::updating::UpdatingAggregate;
-use highwater::operator::{MultiInputOperator, OneInput, Operator, Output};
-use highwater::plan::{
+use highwater::operator::{Operator, Output};
+use highwater::state::{Delta, Table as Saved};
+use highwater::time::Watermark;
+use highwater_checkpoint::decide::{Verdict, match_states};
+use highwater_checkpoint::manifest::{Manifest, StepState};
+use highwater_core::batch::keys::split_by_key;
+use highwater_core::batch::wire;
+use highwater_core::state::groups_of;
+use highwater_operator::aggregate::cumulate::CumulateAggregate;
+use highwater_operator::aggregate::distinct::DistinctKeys;
+use highwater_operator::aggregate::hop::HopAggregate;
+use highwater_operator::aggregate::late::late_rows;
+use highwater_operator::aggregate::pre_aggregate::{PreAggregate, PreAggregation};
+use highwater_operator::aggregate::session::assign::AssignSessions;
+use highwater_operator::aggregate::session::{PreSessions, SessionAggregate};
+use highwater_operator::aggregate::updating::UpdatingAggregate;
+use highwater_operator::aggregate::windowed::{Aggregate, Feed};
+use highwater_operator::join::window_join::Join;
+use highwater_operator::ordered::rank::Rank;
+use highwater_operator::transform::Transforms;
+use highwater_plan::operator::{MultiInputOperator, OneInput};
+use highwater_plan::{
     Action, Aggregation, Grouping, JoinKind, JoinScope, JoinSide, JoinStep, Lateness, Ranking, Route, SessionsStep,
     SortColumn, Stage, WindowBounds, Windows, event_time_type,
 };
-use highwater::state::{Delta, Table as Saved, groups_of};
-use highwater::time::Watermark;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -710,12 +712,21 @@ fn what_an_earlier_version_stored_finds_its_steps() {
         let text = read(&path);
         let stored = text.lines().filter_map(|line| line.strip_prefix("-- ")?.split_once(' '));
         let stored = stored.map(|(identity, name)| (name.to_owned(), identity.to_owned()));
-        let old: Vec<StepState> = stored.map(|(name, identity)| StepState::new(name, identity)).collect();
+        let old: Vec<StepState> =
+            stored.map(|(name, identity)| StepState { name, identity, ..StepState::default() }).collect();
         assert!(!old.is_empty(), "{path:?} says of no step what was stored");
         for text in [format!("{tables}{text}"), format!("{tables}{beside}{text}"), format!("{tables}{text}{beside}")] {
-            let revision = if path.ends_with("join_in_an_interval.sql") { "SET 'plan_revision' = '2';" } else { "" };
-            let plan = plan(&format!("{revision}{text}"), &Builtin::default());
-            for found in match_steps(&old, &plan.identities()) {
+            let rules = highwater_plan::Rules { revision: highwater_plan::Revision::First, ..Default::default() };
+            let choices = highwater_plan::Choices { rules, ..Default::default() };
+            let definition = highwater_sql::Text { name: "p.sql", sql: &text };
+            let plan = highwater_sql::plan_with(definition, &[], &choices, &Builtin::default()).unwrap();
+            let manifest = Manifest {
+                has_descriptors: false,
+                steps: old.clone(),
+                lineages: Default::default(),
+                ..manifest_of(&plan)
+            };
+            for found in match_states(&manifest, &plan).unwrap() {
                 let named = found.takes.as_ref().is_some_and(|name| old.iter().any(|step| step.name == *name));
                 let new = text.contains("beside") && found.verdict == Verdict::New;
                 assert!(named || new, "{found:?} of {path:?}, which has {old:#?}\n{text}");

@@ -6,7 +6,7 @@ use highwater_plan::{LeavingOut, Plan, StepId};
 impl FailingRows {
     /// The rows that were left out, and whose retractions `plan` may let pass.
     pub fn no_longer_left_out(&self, plan: &Plan) -> Vec<&LeftOutRows> {
-        let digests: Vec<String> = plan.steps_leaving_out_changes().iter().map(LeavingOut::canonical_digest).collect();
+        let digests: Vec<String> = plan.steps_leaving_out_changes().into_iter().map(|step| step.digest).collect();
         self.left_out.values().filter(|rows| !digests.contains(&rows.expressions)).collect()
     }
 
@@ -22,16 +22,14 @@ impl FailingRows {
     /// The failing rows with which `plan` begins, once it is accepted over these.
     pub fn continued_by(mut self, plan: &Plan) -> FailingRows {
         let steps = plan.steps_leaving_out_changes();
-        for (digest, rows) in std::mem::take(&mut self.left_out) {
-            let equivalent = steps.iter().filter(|step| step.canonical_digest() == rows.expressions);
-            if let Some(step) = equivalent.max_by_key(|step| step.digest == digest) {
+        for rows in std::mem::take(&mut self.left_out).into_values() {
+            if let Some(step) = steps.iter().find(|step| step.digest == rows.expressions) {
                 self.add(step, &rows.step, rows.count);
             }
         }
         self.guards.retain(|guarded| !steps.iter().any(|step| step.has_unguarded(guarded)));
         self.guards.extend(plan.guarded_formulas());
-        self.guarded.retain(|guarded| !steps.iter().any(|step| step.lacks_guard_of(guarded)));
-        self.guarded.extend(plan.guards_over_changes());
+        self.guarded.clear();
         self.made_null = plan.makes_failing_changes_null() || (self.made_null && steps.is_empty());
         self
     }

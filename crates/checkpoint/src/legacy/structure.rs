@@ -105,9 +105,17 @@ fn has_columns(plan: &Plan, id: StepId, planned: &StateDescriptor, name: &str, t
     }
 }
 
-/// The inner fields of a nested type are left to the restore, because their names and nullability may be a library's.
+/// The names and the nullability of inner fields are not compared, because they may be a library's.
 fn has_type(stored: &Field, planned: &DataType) -> bool {
-    stored.data_type() == planned || (stored.data_type().is_nested() && planned.is_nested())
+    match (stored.data_type(), planned) {
+        (DataType::List(stored), DataType::List(own)) | (DataType::Map(stored, _), DataType::Map(own, _)) => {
+            has_type(stored, own.data_type())
+        }
+        (DataType::Struct(stored), DataType::Struct(own)) => {
+            stored.len() == own.len() && stored.iter().zip(own).all(|(stored, own)| has_type(stored, own.data_type()))
+        }
+        (stored, own) => stored == own,
+    }
 }
 
 /// The words in the name of a step or a column that neither the version of a library nor an added guard changes.

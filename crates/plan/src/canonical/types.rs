@@ -95,12 +95,12 @@ pub(crate) fn decode(value: &Value) -> Option<DataType> {
 }
 
 /// `data_type` as a manifest gives it back.
-pub(crate) fn as_stored(data_type: &DataType) -> DataType {
+pub fn as_stored(data_type: &DataType) -> DataType {
     decode(&encode(data_type)).unwrap_or(DataType::Null)
 }
 
-/// The complete type as an operand.
-pub(crate) fn exact(data_type: &DataType) -> String {
+/// The complete type as an operand of a digest. Arrow's own text may change with its version.
+pub fn exact(data_type: &DataType) -> String {
     encode(data_type).to_string()
 }
 

@@ -67,11 +67,6 @@ impl OverCall {
         self.arguments.iter().chain(&self.filter)
     }
 
-    /// As [`Expr::unprinted_parts`], for the arguments and the filter.
-    pub(crate) fn unprinted_parts(&self) -> impl Iterator<Item = String> {
-        self.expressions().flat_map(Expr::unprinted_parts)
-    }
-
     /// True if an argument or the filter is more than a column or a literal.
     pub(crate) fn computes_arguments(&self) -> bool {
         self.expressions().any(Expr::computes)

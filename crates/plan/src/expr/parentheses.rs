@@ -1,6 +1,6 @@
 //! The parentheses that DataFusion omits when it prints an expression, as in `a - (b - c)` and `NOT (a OR b)`.
 //!
-//! `Display` has to stay without them, because released checkpoints and the names of columns contain its text.
+//! `Display` has to stay without them, because the names of columns contain its text.
 
 use super::canonical::{as_binary, without_wrappers};
 use super::negation::Negation;

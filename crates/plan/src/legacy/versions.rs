@@ -25,7 +25,7 @@ pub(crate) fn older_versions(plan: &Plan) -> BTreeMap<StepId, u32> {
 }
 
 /// The steps from whose rows [inexact](OverCall::is_inexact) window functions are computed again after a restore.
-pub(super) fn inputs_of_inexact_calls(plan: &Plan) -> BTreeSet<StepId> {
+fn inputs_of_inexact_calls(plan: &Plan) -> BTreeSet<StepId> {
     let is_inexact = |id: &StepId| {
         let action = &plan.steps[*id].action;
         action.over_collections() && action.window_functions().iter().any(OverCall::is_inexact)

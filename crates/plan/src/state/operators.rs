@@ -14,7 +14,7 @@
 //!    | `operator/construction.rs` | how the state machine is made |
 //!    | `plan/lineage/trace.rs` | how its rows and columns follow from those of its inputs |
 //!    | `plan/properties/changelog.rs`, `plan/properties/order.rs` | whether it deletes keys, and whether it reorders changes |
-//!    | `plan/explain.rs`, `plan/captions.rs`, `plan/legacy/text.rs` | its text in EXPLAIN, in messages and in the fingerprint |
+//!    | `plan/explain.rs`, `plan/captions.rs` | its text in EXPLAIN and in messages |
 //!
 //! All remaining code has a safe default: it assumes that the operator has no unique key, and that its results depend on the history of its
 //! input. Telling it more only improves plans and backfills, except in these cases:
@@ -23,6 +23,7 @@
 //! |---|---|
 //! | holds rows until a window closes | `waiting_step` in `plan/properties/order.rs`, and `waits_for_watermark` in `runtime/metrics/facts.rs` |
 //! | emits rows because processing time passes | `has_clock` in `plan/properties/sources.rs`, and `uses_processing_time` in `runtime/coordinator/processing_time.rs` |
+//! | has parameters that are in neither its lineage nor its descriptor | `encode_action` in `plan/fingerprint.rs` |
 //! | evaluates expressions that can fail | `plan/expressions.rs` and `plan/failing_rows.rs` |
 //!
 //! ADR 47 says how to raise a version.
@@ -44,8 +45,8 @@ struct Format {
     /// Its name in manifests.
     name: &'static str,
     layout: Layout,
-    /// Its newest version in 0.3.0, which reads no descriptors. It is 0 for each new operator.
-    version_in_0_3: u32,
+    /// Its newest version in manifests without descriptors. It is 0 for each new operator.
+    undescribed: u32,
     /// An upgrade for each version after the first.
     upgrades: &'static [Upgrade],
 }
@@ -149,15 +150,15 @@ operators! {
 
     stored {
         /// A GROUP BY, with or without windows.
-        Aggregate = Format { name: "aggregate", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        Aggregate = Format { name: "aggregate", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Aggregate(spec) if !step.updates_open_windows() => Declaration::of_aggregate(plan, step, spec);
 
         /// A GROUP BY in windows with `EMIT CHANGES`.
-        OpenWindows = Format { name: "open_windows", layout: Mapped, version_in_0_3: 0, upgrades: &[] },
+        OpenWindows = Format { name: "open_windows", layout: Mapped, undescribed: 0, upgrades: &[] },
         Action::Aggregate(spec) => Declaration::of_aggregate(plan, step, spec);
 
         /// Rows that wait for the end of their session.
-        Sessions = Format { name: "sessions", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        Sessions = Format { name: "sessions", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::AssignSessions(spec) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|_, inputs| vec![inputs[0].sessions(spec.time, spec.gap, &spec.keys)]),
@@ -167,7 +168,7 @@ operators! {
         };
 
         /// The late rows of windows or sessions.
-        LateRows = Format { name: "late_rows", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        LateRows = Format { name: "late_rows", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::LateRows { lateness, .. } => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|_, inputs| vec![inputs[0].lateness(lateness)]),
@@ -176,7 +177,7 @@ operators! {
         };
 
         /// A window join.
-        WindowJoin = Format { name: "window_join", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        WindowJoin = Format { name: "window_join", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Join(join) if let JoinScope::InWindows(bounds) = join.scope => Declaration {
             columns: Columns::Join(join),
             parameters: join_parameters(plan, step, join),
@@ -185,7 +186,7 @@ operators! {
         };
 
         /// An interval join.
-        IntervalJoin = Format { name: "interval_join", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        IntervalJoin = Format { name: "interval_join", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Join(join) if let JoinScope::Interval(bounds) = join.scope => Declaration {
             columns: Columns::Join(join),
             parameters: join_parameters(plan, step, join),
@@ -194,7 +195,7 @@ operators! {
         };
 
         /// A join under Flink's time to live.
-        ForgettingJoin = Format { name: "forgetting_join", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        ForgettingJoin = Format { name: "forgetting_join", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Join(join) if join.scope == JoinScope::Remembered => Declaration {
             columns: Columns::Join(join),
             parameters: join_parameters(plan, step, join),
@@ -203,7 +204,7 @@ operators! {
         };
 
         /// A join with a bounded table.
-        TableJoin = Format { name: "table_join", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        TableJoin = Format { name: "table_join", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Join(join) if let JoinScope::WithTable { table } = join.scope => Declaration {
             columns: Columns::Join(join),
             parameters: join_parameters(plan, step, join),
@@ -214,7 +215,7 @@ operators! {
         /// A temporal or as-of join.
         // In version 2 a deleted version is valid until the time of its deletion.
         TemporalJoin =
-            Format { name: "temporal_join", layout: Mapped, version_in_0_3: 2, upgrades: &[Upgrade::Backfilled] },
+            Format { name: "temporal_join", layout: Mapped, undescribed: 2, upgrades: &[Upgrade::Backfilled] },
         Action::Join(join) if let JoinScope::AsOf(as_of) = join.scope => Declaration {
             columns: Columns::Join(join),
             parameters: join_parameters(plan, step, join),
@@ -230,7 +231,7 @@ operators! {
         };
 
         /// A Top-N in windows.
-        Rank = Format { name: "rank", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        Rank = Format { name: "rank", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Rank(ranking) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|_, inputs| vec![inputs[0].ranking(ranking)]),
@@ -239,7 +240,7 @@ operators! {
         };
 
         /// A Top-N over append-only rows.
-        Top = Format { name: "top", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        Top = Format { name: "top", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Top(top) => Declaration {
             columns: Columns::Input(&top.keys),
             parameters: Box::new(|_, inputs| vec![inputs[0].top(top), top.numbered.to_string()]),
@@ -248,7 +249,7 @@ operators! {
         };
 
         /// A Top-N under `state_ttl`.
-        TopWithinTtl = Format { name: "top_within_ttl", layout: Fixed, version_in_0_3: 1, upgrades: &[] },
+        TopWithinTtl = Format { name: "top_within_ttl", layout: Fixed, undescribed: 1, upgrades: &[] },
         Action::TopWithinTtl(top, ttl) => Declaration {
             columns: Columns::Input(&top.keys),
             parameters: Box::new(|_, inputs| {
@@ -259,7 +260,7 @@ operators! {
         };
 
         /// Append-only deduplication.
-        Earliest = Format { name: "earliest", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        Earliest = Format { name: "earliest", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Earliest(spec) => Declaration {
             columns: Columns::Input(&spec.keys),
             parameters: Box::new(|_, inputs| vec![inputs[0].earliest(spec)]),
@@ -274,7 +275,7 @@ operators! {
 
         /// Window functions in the order of event time.
         // In version 2 running functions keep totals in place of rows.
-        OverTime = Format { name: "over_time", layout: Mapped, version_in_0_3: 2, upgrades: &[Upgrade::Migrated] },
+        OverTime = Format { name: "over_time", layout: Mapped, undescribed: 2, upgrades: &[Upgrade::Migrated] },
         Action::OverTime(spec) => Declaration {
             columns: Columns::Input(&spec.keys),
             parameters: Box::new(|encoder, inputs| {
@@ -299,7 +300,7 @@ operators! {
         };
 
         /// Window functions and rankings under `state_ttl`.
-        OverWithinTtl = Format { name: "over_within_ttl", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        OverWithinTtl = Format { name: "over_within_ttl", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::OverWithinTtl(spec) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|encoder, inputs| {
@@ -314,7 +315,7 @@ operators! {
         };
 
         /// `MATCH_RECOGNIZE`.
-        Match = Format { name: "match", layout: Fixed, version_in_0_3: 1, upgrades: &[] },
+        Match = Format { name: "match", layout: Fixed, undescribed: 1, upgrades: &[] },
         Action::Match(spec) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|encoder, inputs| {
@@ -327,7 +328,7 @@ operators! {
         /// The rows that enter a join, a reduction or a view.
         // In version 2 the window functions that are recomputed from these rows have exact frames.
         CollectionInput = Format {
-            name: "collection_input", layout: Repartitioned, version_in_0_3: 2, upgrades: &[Upgrade::Compatible],
+            name: "collection_input", layout: Repartitioned, undescribed: 2, upgrades: &[Upgrade::Compatible],
         },
         Action::CollectionInput(spec) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
@@ -350,7 +351,7 @@ operators! {
 
         /// The newest row of each key of a table.
         // In version 2 a floating-point key has one zero and one NaN.
-        Upsert = Format { name: "upsert", layout: Mapped, version_in_0_3: 2, upgrades: &[Upgrade::Backfilled] },
+        Upsert = Format { name: "upsert", layout: Mapped, undescribed: 2, upgrades: &[Upgrade::Backfilled] },
         Action::Upsert { key, .. } => Declaration {
             columns: Columns::Output(key),
             parameters: Box::new(move |_, _| vec![optional(copies::source_of(plan, id).map(|source| &source.table))]),
@@ -362,7 +363,7 @@ operators! {
 
         /// Rows whose positions or times are kept for their retractions.
         MatchRetractions =
-            Format { name: "match_retractions", layout: Repartitioned, version_in_0_3: 1, upgrades: &[] },
+            Format { name: "match_retractions", layout: Repartitioned, undescribed: 1, upgrades: &[] },
         Action::MatchRetractions(matching) if matching.has_state() => {
             let ttl = if let RetractionMatching::UntilExpired(ttl) = matching { Some(ttl) } else { None };
             Declaration {
@@ -378,7 +379,7 @@ operators! {
         };
 
         /// A comparison with the clock.
-        TemporalFilter = Format { name: "temporal_filter", layout: Repartitioned, version_in_0_3: 0, upgrades: &[] },
+        TemporalFilter = Format { name: "temporal_filter", layout: Repartitioned, undescribed: 0, upgrades: &[] },
         Action::TemporalFilter(spec) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|encoder, inputs| {
@@ -390,7 +391,7 @@ operators! {
         };
 
         /// Changes that wait for the end of the input.
-        EmitAtEnd = Format { name: "emit_at_end", layout: Repartitioned, version_in_0_3: 1, upgrades: &[] },
+        EmitAtEnd = Format { name: "emit_at_end", layout: Repartitioned, undescribed: 1, upgrades: &[] },
         Action::EmitAtEnd => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|_, _| Vec::new()),
@@ -399,7 +400,7 @@ operators! {
         };
 
         /// Changes that wait for the end of their window.
-        EmitOnClose = Format { name: "emit_on_close", layout: Repartitioned, version_in_0_3: 1, upgrades: &[] },
+        EmitOnClose = Format { name: "emit_on_close", layout: Repartitioned, undescribed: 1, upgrades: &[] },
         Action::EmitOnClose(bounds) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             parameters: Box::new(|_, inputs| vec![inputs[0].bounds(bounds.start, bounds.end)]),
@@ -408,7 +409,7 @@ operators! {
         };
 
         /// The results of a call, which are kept for retractions.
-        KeptResults = Format { name: "kept_results", layout: Fixed, version_in_0_3: 1, upgrades: &[] },
+        KeptResults = Format { name: "kept_results", layout: Fixed, undescribed: 1, upgrades: &[] },
         Action::KeptResults(spec) => Declaration {
             columns: Columns::Call(spec),
             parameters: Box::new(|encoder, inputs| {
@@ -419,7 +420,7 @@ operators! {
         };
 
         /// A function with state and timers for each key.
-        Keyed = Format { name: "keyed", layout: Fixed, version_in_0_3: 1, upgrades: &[] },
+        Keyed = Format { name: "keyed", layout: Fixed, undescribed: 1, upgrades: &[] },
         Action::Keyed(spec) => Declaration {
             columns: Columns::Input(step.inputs[0].route.key()),
             // New code resumes with the state of the old.
@@ -431,7 +432,7 @@ operators! {
         };
 
         /// An operator of an embedding program.
-        Custom = Format { name: "custom", layout: Fixed, version_in_0_3: 1, upgrades: &[] },
+        Custom = Format { name: "custom", layout: Fixed, undescribed: 1, upgrades: &[] },
         Action::Custom(operator) => Declaration {
             // The operator chooses the keys of its tables.
             columns: Columns::Input(&[]),
@@ -443,15 +444,15 @@ operators! {
         };
 
         /// `CURRENT_WATERMARK`, which keeps no rows.
-        CurrentWatermark = Format { name: "current_watermark", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        CurrentWatermark = Format { name: "current_watermark", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::CurrentWatermark => Declaration::without_deltas(None);
 
         /// The filter for the changes of open windows, which keeps no rows.
-        DropClosed = Format { name: "drop_closed", layout: Mapped, version_in_0_3: 0, upgrades: &[] },
+        DropClosed = Format { name: "drop_closed", layout: Mapped, undescribed: 0, upgrades: &[] },
         Action::DropClosed(_) => Declaration::without_deltas(None);
 
-        /// A sort within each epoch. It keeps no rows, but released checkpoints list it.
-        Sort = Format { name: "sort", layout: Mapped, version_in_0_3: 1, upgrades: &[] },
+        /// A sort within each epoch. It keeps no rows, but checkpoints list it.
+        Sort = Format { name: "sort", layout: Mapped, undescribed: 1, upgrades: &[] },
         Action::Sort(_) => Declaration::without_deltas(None);
     }
 
@@ -540,9 +541,9 @@ impl Kind {
         self.format().upgrades.len() as u32 + 1
     }
 
-    /// Its newest version in 0.3.0, or 0 if it was added later.
-    pub(crate) fn version_before_descriptors(self) -> u32 {
-        self.format().version_in_0_3
+    /// Its newest version in manifests without descriptors, or 0 if it was added later.
+    pub fn version_before_descriptors(self) -> u32 {
+        self.format().undescribed
     }
 
     pub(super) fn named(name: &str) -> Option<Kind> {

@@ -16,7 +16,6 @@ use super::roles::{PastSplit, holds_rows, input_states};
 use crate::changed_inputs::ChangedInput;
 use crate::changed_sinks::{drop_outputs, first_unpublished, has_unpublished};
 use highwater_checkpoint::decide::{Match, match_states};
-use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::manifest::{Manifest, StepState, StoredLineage};
 use highwater_connector::Context;
 use highwater_core::error::Result;
@@ -71,8 +70,8 @@ impl Undo {
     ) -> Result<Undo> {
         let lineages = plan.lineages(|step| step.name.clone());
         let mut earlier = history.savepoints()?;
-        earlier.retain(|(_, saved)| saved.epoch < newest.epoch);
-        earlier.iter_mut().for_each(|(_, saved)| translate(saved, plan));
+        // Without descriptors, a savepoint does not show which of several similar definitions it is of.
+        earlier.retain(|(_, saved)| saved.epoch < newest.epoch && saved.has_descriptors);
         let chosen = choose_savepoint(&earlier, plan, &lineages, context)?;
         let later = earlier.split_off(chosen.map_or(0, |index| index + 1));
         let savepoint = earlier.pop();

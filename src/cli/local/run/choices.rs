@@ -39,15 +39,17 @@ pub(super) fn agree(
     // The definition itself does not name a default store.
     let definition = definition.with_store(plan.settings.checkpoint_store.as_deref().unwrap_or_default());
     let replanned = definition.plan_with(&Choices { join_orders, columns, known_tables, ..plan.choices }, connectors);
-    let agreed = replanned.map(|replanned| Plan { settings: plan.settings, ..replanned }).and_then(|plan| {
-        if plan.fingerprint() == fingerprint {
-            return Ok(plan);
-        }
-        if !plan.mirrors.is_empty() {
-            return Err(Error::unavailable("process 0 runs another plan, as after a migration during the start"));
-        }
-        Err(Error::new(ErrorKind::Fenced, "process 0 runs another plan")
-            .help("start all processes from the same file with the same version of highwater"))
-    });
+    let agreed = replanned
+        .map(|replanned| Plan { settings: plan.settings, original: plan.original, ..replanned })
+        .and_then(|plan| {
+            if plan.fingerprint() == fingerprint {
+                return Ok(plan);
+            }
+            if !plan.mirrors.is_empty() {
+                return Err(Error::unavailable("process 0 runs another plan, as after a migration during the start"));
+            }
+            Err(Error::new(ErrorKind::Fenced, "process 0 runs another plan")
+                .help("start all processes from the same file with the same version of highwater"))
+        });
     agreed.inspect_err(|error| mesh.peers().send_failure(error))
 }

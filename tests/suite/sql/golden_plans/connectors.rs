@@ -13,8 +13,9 @@ mod source;
 
 use highwater::connector::extensions::Extensions;
 use highwater::connector::memory::{MemorySink, MemorySource};
-use highwater::connector::{CONNECTOR, Connectors, Sink, SinkInput, Source, Table};
+use highwater::connector::{Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::Result;
+use highwater_connector::CONNECTOR;
 use std::sync::Arc;
 
 pub struct PlanningConnectors(Extensions);

@@ -2,7 +2,8 @@
 
 use super::connectors::PlanningConnectors;
 use highwater::error::{Error, Result};
-use highwater::plan::{Choices, Plan, Rules};
+use highwater::plan::Plan;
+use highwater_plan::{Choices, Rules};
 use highwater_sql::scenario::{Pipeline, StatementKind, scenario};
 use highwater_sql::{self as sql, RelationKind, Text, graph};
 use std::collections::BTreeSet;
@@ -24,32 +25,15 @@ impl Definition {
         Text { name: &self.path, sql: &self.source }
     }
 
-    /// Plans it as a restored query of 0.3.0 with the rules of `revision`, by default the newest.
-    pub fn plan(&self, revision: Option<&str>) -> Result<Plan> {
-        let settings = Vec::from_iter(revision.map(revision_setting));
-        self.plan_with(&settings, &Choices { rules: Rules::OF_0_3, ..Choices::default() })
-    }
-
-    pub fn plan_with(&self, settings: &[(String, String)], choices: &Choices) -> Result<Plan> {
+    pub fn plan(&self, rules: Rules) -> Result<Plan> {
         let connectors = PlanningConnectors::for_file(&self.path);
+        let choices = Choices { rules, ..Choices::default() };
         if graph::is_graph(&self.path) {
-            graph::plan_with(self.text(), settings, choices, &connectors).map_err(|errors| Error::join(errors).unwrap())
+            graph::plan_with(self.text(), &[], &choices, &connectors).map_err(|errors| Error::join(errors).unwrap())
         } else {
-            sql::plan_with(self.text(), settings, choices, &connectors)
+            sql::plan_with(self.text(), &[], &choices, &connectors)
         }
     }
-
-    pub fn has_decimals(&self) -> bool {
-        !graph::is_graph(&self.path) && sql::has_decimals(self.text())
-    }
-
-    pub fn plan_with_doubles(&self) -> Result<Plan> {
-        sql::plan_with_doubles(self.text(), &[revision_setting("1")], &PlanningConnectors::for_file(&self.path))
-    }
-}
-
-fn revision_setting(revision: &str) -> (String, String) {
-    ("plan_revision".to_owned(), revision.to_owned())
 }
 
 pub fn short_digest(text: &str) -> String {
