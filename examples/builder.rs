@@ -2,8 +2,8 @@
 //!
 //! `cargo run --example builder`
 
-use arrow::array::{ArrayRef, StringArray, TimestampMicrosecondArray};
-use arrow::util::pretty::pretty_format_batches;
+use highwater::arrow::array::{ArrayRef, StringArray, TimestampMicrosecondArray};
+use highwater::arrow::util::pretty::pretty_format_batches;
 use highwater::batch::Batch;
 use highwater::builder::{Pipeline, Table, aggregate, filter, flat_map, tumble};
 use highwater::connector::extensions::Extensions;

@@ -2,8 +2,8 @@
 //!
 //! `cargo run --example embedding`
 
-use arrow::array::{ArrayRef, StringArray};
-use arrow::util::pretty::pretty_format_batches;
+use highwater::arrow::array::{ArrayRef, StringArray};
+use highwater::arrow::util::pretty::pretty_format_batches;
 use highwater::batch::Batch;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::{MemorySink, MemorySource};

@@ -1,8 +1,8 @@
 //! A program that runs a pipeline and asks it: one moment of all its views, and their changes as they come.
 
-use arrow::array::AsArray;
-use arrow::datatypes::Int64Type;
-use arrow::util::pretty::pretty_format_batches;
+use highwater::arrow::array::AsArray;
+use highwater::arrow::datatypes::Int64Type;
+use highwater::arrow::util::pretty::pretty_format_batches;
 use highwater::connector::extensions::Extensions;
 use highwater::runtime::views::Event;
 use highwater::runtime::{self, Workers};

@@ -4,34 +4,19 @@
 //! Arrow record batches and agree on time through epochs alone. **An epoch is a set of input rows, and everything else is a function of
 //! it.**
 //!
-//! # The path of a row
-//!
-//! ```text
-//! SQL ─ sql, YAML ─ graph ─▶ Plan ─ runtime ─▶ the same dataflow on every worker
-//!
-//! outside ─ connector: Split::poll ─▶ bytes ─ format ─▶ Batch      belongs to the open epoch
-//!         ─ operator: transforms ─▶ partial aggregates             each batch at once
-//!         ─ runtime: exchange ─▶ the worker that owns the key      hashed a column at a time
-//!         ─ operator: aggregate                                    waits until its epoch is complete, then emits its result
-//!         ─ format ─▶ bytes ─ connector: Shard::write ─▶ outside   complete when the outside has acknowledged it
-//! ```
-//!
 //! # The modules
 //!
-//! This crate is the one that programs depend on. Most of its modules are those of smaller crates, which ARCHITECTURE.md describes.
+//! What this crate exports is the whole Rust API. The crates `highwater-…` behind it are internal, and change with any release.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`sql`], [`graph`], [`builder`] | translation of SQL, of an operator graph in YAML, or of calls in Rust to a plan |
-//! | [`plan`] | the execution plan: its check, its fingerprint, its EXPLAIN |
-//! | [`runtime`] | workers, epochs, exchange, processes, and queries of materialized views |
-//! | [`connector`] | sources, sinks and lookups: Kafka, files, databases, HTTP, generated rows, the terminal, memory |
-//! | [`format`](mod@format) | bytes to batches and back: raw, JSON, CSV, Avro, Protocol Buffers, changes |
-//! | [`operator`] | operators as plain state machines, without I/O, clock or number of workers |
-//! | [`expr`] | compiled expressions and aggregates; user-defined functions |
-//! | [`batch`] | Arrow batches, key groups, the wire form |
-//! | [`state`] | state of operators, as rows: deltas and key groups |
-//! | [`time`] | epochs, watermarks, reports; the only clock |
+//! | [`sql`], [`graph`], [`builder`] | translation of SQL, of an operator graph in YAML, or of calls in Rust to a [`plan`] |
+//! | [`runtime`] | starting a plan, and queries of its materialized views |
+//! | [`connector`] | the contract of sources, sinks and lookups, the registry of extensions, and tables in memory |
+//! | [`expr`] | your own scalar and aggregate functions |
+//! | [`operator`], [`state`] | your own operators, and their state as rows |
+//! | [`batch`], [`arrow`] | batches of rows, and the version of Arrow that they have |
+//! | [`time`] | epochs, watermarks and the clock |
 //! | [`error`] | the error type: what went wrong, where, and what to do next |
 //! | [`testing`] | tests of pipelines, written in SQL |
 //! | [`cli`] | the `highwater` program |
@@ -39,8 +24,8 @@
 //! # Hello, world
 //!
 //! ```
-//! use arrow::array::{ArrayRef, AsArray, StringArray};
-//! use arrow::datatypes::Int64Type;
+//! use highwater::arrow::array::{ArrayRef, AsArray, StringArray};
+//! use highwater::arrow::datatypes::Int64Type;
 //! use highwater::batch::Batch;
 //! use highwater::connector::{builtin::Builtin, memory::{MemorySink, MemorySource}};
 //! use highwater::runtime::{self, Workers};
@@ -73,68 +58,81 @@ pub mod builder;
 pub mod cli;
 mod legacy;
 mod project;
+mod replanning;
 mod resume;
 pub mod testing;
 
-#[doc(hidden)]
-pub use highwater_core::{access, fail};
-#[doc(inline)]
-pub use highwater_core::{batch, error, state, time, tls};
-#[doc(hidden)]
-pub use {highwater_bench as bench, highwater_broker as broker, highwater_checkpoint as checkpoint};
-#[doc(inline)]
-pub use {highwater_format as format, highwater_plan as plan};
+/// The Arrow whose types are in this API. Its version may rise with a minor release of Highwater.
+#[doc(no_inline)]
+pub use arrow;
+
+/// Batches of rows.
+pub mod batch {
+    pub use highwater_core::batch::{Batch, WEIGHT, batch_of, from_arrow};
+}
+
+/// The contract of sources, sinks and lookups.
+pub mod connector {
+    pub use highwater_connector::{
+        Asker, Asking, Changes, Connector, ConnectorSpec, Context, Lookup, MetadataColumn, MetadataSpec, NamedOption,
+        OptionSpec, Options, Polled, Preset, Publisher, RowOrder, Sample, Shard, ShardName, Side, Sink, SinkInput,
+        Source, Split, SplitStart, Stager, Staging, Table, Takes,
+    };
+    pub use highwater_plan::Connectors;
+
+    /// The connectors that come with Highwater.
+    pub mod builtin {
+        pub use highwater_builtin::Builtin;
+    }
+
+    /// Exactly-once sinks that make one commit for all workers.
+    pub mod commits {
+        pub use highwater_connector::commits::{Committable, Committer, ShardWriter, SharedCommits};
+    }
+
+    /// The registry of a program's own connectors, operators and functions.
+    pub mod extensions {
+        pub use highwater_builtin::extensions::Extensions;
+    }
+
+    /// Tables whose rows a program supplies or collects.
+    pub mod memory {
+        pub use highwater_connector::memory::{MemorySink, MemorySource};
+    }
+}
+
+/// The error type.
+pub mod error {
+    pub use highwater_core::error::{Error, ErrorKind, Excerpt, Result};
+}
+
+/// The functions that a program adds to SQL.
+pub mod expr {
+    pub use highwater_plan::expr::{Accumulate, AggregateFunction, ScalarFunction};
+}
 
 /// An operator graph in YAML: sources, steps and sinks with names, and SQL expressions inside.
 pub mod graph {
     pub use crate::resume::plan_graph as plan;
-    pub use highwater_sql::graph::*;
 }
 
-/// SQL: text to a [`Plan`](plan::Plan).
-pub mod sql {
-    pub use crate::resume::plan;
-    pub use highwater_sql::*;
-}
-
-/// Sources, sinks and lookups: their contract, and the connectors that come with Highwater.
-pub mod connector {
-    pub use crate::cli::local::verify::redirect;
-    pub use highwater_builtin::{self as builtin, blackhole, datagen, extensions, http, nexmark, print};
-    pub use highwater_connector::*;
-    pub use highwater_databases::{cassandra, database, mysql, postgres, redis};
-    pub use highwater_files::{delta, file, iceberg};
-    pub use highwater_kafka as kafka;
-    pub use highwater_plan::Connectors;
-}
-
-/// Compiled expressions and aggregates, and the functions that a program adds.
-pub mod expr {
-    pub use highwater_functions::wasm;
-    pub use highwater_plan::expr::*;
-}
-
-/// Operators: their contract, and the built-in ones.
+/// The contract of operators.
 pub mod operator {
-    pub use highwater_operator::aggregate::{
-        cumulate, distinct, grouped_accumulators, hop, late, panes, pre_aggregate, session, updating,
-        windowed as aggregate,
-    };
-    pub use highwater_operator::changes::*;
-    pub use highwater_operator::join::{append_join, as_of, bounded_join, window_join as join};
-    pub use highwater_operator::ordered::*;
-    pub use highwater_operator::rows::*;
-    pub use highwater_operator::{current_watermark, transform};
-    pub use highwater_plan::operator::*;
+    pub use highwater_plan::operator::{CustomOperator, Operator, Output};
 }
 
-/// Runs a plan: workers, epochs, exchange, checkpoints and processes.
+/// The execution plan.
+pub mod plan {
+    pub use highwater_plan::Plan;
+}
+
+/// Runs a plan.
 ///
 /// A program queries materialized views through [`Running::views`](runtime::Running::views):
 ///
 /// ```
-/// use arrow::array::AsArray;
-/// use arrow::datatypes::Int64Type;
+/// use highwater::arrow::array::AsArray;
+/// use highwater::arrow::datatypes::Int64Type;
 /// use highwater::connector::builtin::Builtin;
 /// use highwater::runtime::views::Event;
 /// use highwater::runtime::{self, Workers};
@@ -164,27 +162,27 @@ pub mod operator {
 /// # }
 /// ```
 pub mod runtime {
-    pub use highwater_runtime::checkpointing::upgrade;
-    pub use highwater_runtime::process::{control, io_thread, memory, spawn, usage};
-    pub use highwater_runtime::*;
+    pub use highwater_runtime::metrics::Snapshot;
+    pub use highwater_runtime::{Running, Workers, start};
+
+    /// Queries of materialized views, and subscriptions to them.
+    pub mod views {
+        pub use highwater_runtime::views::{Answer, Event, Subscription, Views};
+    }
 }
 
-#[doc(hidden)]
-pub mod cluster {
-    pub use highwater_server::attempt::supervisor;
-    pub use highwater_server::cluster::{contacts, decide, handover, log, placement, record, state, transitions};
-    pub use highwater_server::definition::{inspect, preview, upgrade};
-    pub use highwater_server::diagnosis::{transactions, why};
-    pub use highwater_server::model::{audit, live, members, view};
-    pub use highwater_server::{admin_socket, child, node as server, postgres, problem, restarts, scaling, tokens};
+/// SQL: text to a [`Plan`](plan::Plan).
+pub mod sql {
+    pub use crate::resume::plan;
+    pub use highwater_sql::{CompiledFunctions, Text, compile_functions};
+}
 
-    pub mod api {
-        pub use highwater_server::api::*;
-        pub use highwater_server::{problem, tokens};
-    }
+/// The state of an operator, as rows.
+pub mod state {
+    pub use highwater_core::state::{Delta, Table};
+}
 
-    pub mod request {
-        pub use highwater_server::definition::submission::*;
-        pub use highwater_server::request::*;
-    }
+/// Epochs, watermarks and the clock.
+pub mod time {
+    pub use highwater_core::time::{Clock, Epoch, Micros, SystemClock, Watermark};
 }

@@ -1,7 +1,7 @@
 //! An aggregate function: `spread(n)` is how far the values of a group lie apart.
 
-use arrow::array::{ArrayRef, AsArray, Int64Array};
-use arrow::datatypes::{DataType, Int64Type};
+use highwater::arrow::array::{ArrayRef, AsArray, Int64Array};
+use highwater::arrow::datatypes::{DataType, Int64Type};
 use highwater::error::Result;
 use highwater::expr::{Accumulate, AggregateFunction};
 use std::sync::Arc;

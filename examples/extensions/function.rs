@@ -1,7 +1,7 @@
 //! A function: `initials('Ada Lovelace')` is `AL`.
 
-use arrow::array::{ArrayRef, AsArray, StringArray};
-use arrow::datatypes::DataType;
+use highwater::arrow::array::{ArrayRef, AsArray, StringArray};
+use highwater::arrow::datatypes::DataType;
 use highwater::expr::ScalarFunction;
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 //!
 //! Its rows come to the workers by name, and it keeps what it knows through a restart: see `delta` and `restore`.
 
-use arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
-use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
+use highwater::arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
+use highwater::arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater::batch::{Batch, batch_of};
 use highwater::error::{Error, Result};
 use highwater::operator::{CustomOperator, Operator, Output};

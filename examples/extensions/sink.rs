@@ -1,6 +1,6 @@
 //! A sink: tables with `'connector' = 'log'` are lines on standard output, after what `'prefix'` says.
 
-use arrow::util::display::{ArrayFormatter, FormatOptions};
+use highwater::arrow::util::display::{ArrayFormatter, FormatOptions};
 use highwater::batch::{Batch, from_arrow};
 use highwater::connector::{
     Changes, Connector, ConnectorSpec, Context, OptionSpec, Preset, Shard, Sink, SinkInput, Table, Takes,

@@ -1,7 +1,7 @@
 //! A source: tables with `'connector' = 'countdown'` have one BIGINT column, from `'from'` down to 1, dealt to two splits.
 
-use arrow::array::{ArrayRef, Int64Array};
-use arrow::datatypes::{DataType, SchemaRef};
+use highwater::arrow::array::{ArrayRef, Int64Array};
+use highwater::arrow::datatypes::{DataType, SchemaRef};
 use highwater::batch::{Batch, batch_of};
 use highwater::connector::{
     Connector, ConnectorSpec, Context, OptionSpec, Polled, Preset, Source, Split, SplitStart, Table, Takes,

@@ -3,7 +3,7 @@
 use crate::migrations::Database;
 use crate::support::kafka::read_back;
 use crate::support::sources::{Program, folder_with};
-use highwater::broker::{Broker, Config};
+use highwater_broker::{Broker, Config};
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

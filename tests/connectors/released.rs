@@ -9,7 +9,7 @@ mod archive;
 use super::runs::{Process, Server, eventually};
 use archive::{assert_same_rows, list, of_each_release, read, unpack, written_rows};
 use axum::http::{HeaderMap, Method, Uri};
-use highwater::broker::{Broker, Config};
+use highwater_broker::{Broker, Config};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

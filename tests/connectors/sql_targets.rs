@@ -3,10 +3,10 @@
 use crate::idempotent::{batch, context, sink};
 use crate::outgrown::Outgrown;
 use crate::runs::{Run, assert_says, eventually, writing};
-use highwater::connector::delay::{Delay, DelayKind};
 use highwater::connector::{Context, Publisher, ShardName, Sink};
 use highwater::error::Result;
 use highwater::time::{Clock, Micros, SystemClock};
+use highwater_connector::delay::{Delay, DelayKind};
 use serde_json::json;
 use std::ops::Range;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use crate::support::kafka::{create_topic, produce_texts};
 use crate::support::sources::{Program, folder_with};
-use highwater::broker::{Broker, Config};
+use highwater_broker::{Broker, Config};
 use std::path::Path;
 
 const SETTINGS: &str = "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '100 ms';";

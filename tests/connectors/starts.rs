@@ -1,9 +1,9 @@
 //! What a start does about its store: it gets a default one, and asks its targets whether they have been written from another.
 
 use crate::runs::{Process, assert_says, eventually};
-use highwater::broker::{Broker, Config};
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::store::Store;
+use highwater_broker::{Broker, Config};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::store::Store;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs::{self, File};

@@ -1,7 +1,7 @@
 //! The archives that the scripts in tests/released write: where they are, how one is moved to this machine, and the rows in it.
 #![allow(dead_code)] // each test program uses its part
 
-use highwater::checkpoint::seal::checksum;
+use highwater_checkpoint::seal::checksum;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -4,8 +4,8 @@ use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Int64Type};
 use highwater::connector::extensions::Extensions;
 use highwater::error::Result;
-use highwater::expr::wasm::{DeclaredFunction, Limits};
 use highwater::expr::{Accumulate, AggregateFunction};
+use highwater_functions::wasm::{DeclaredFunction, Limits};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 

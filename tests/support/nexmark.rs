@@ -3,8 +3,9 @@
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use highwater::connector::builtin::Builtin;
-use highwater::connector::{Connectors, Context, OptionText, Options, Polled, SplitStart, Table};
+use highwater::connector::{Connectors, Context, Options, Polled, SplitStart, Table};
 use highwater::time::SystemClock;
+use highwater_connector::OptionText;
 use std::sync::Arc;
 
 /// The columns of the generator's tables.

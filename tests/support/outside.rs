@@ -5,10 +5,10 @@
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
-use highwater::checkpoint::store::{Fault, Faults, Operation, Store};
 use highwater::connector::{Changes, Context, Publisher, Shard, ShardName, Sink, Stager, Staging};
 use highwater::error::{Error, ErrorKind, Result};
 use highwater::time::Epoch;
+use highwater_checkpoint::store::{Fault, Faults, Operation, Store};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -3,10 +3,11 @@
 use crate::support::waiting::back_off;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use highwater::connector::builtin::Builtin;
-use highwater::connector::{Context, Owner, Phase, Polled, Source, Split, SplitStart};
+use highwater::connector::{Context, Polled, Source, Split, SplitStart};
 use highwater::error::{Error, Result};
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
+use highwater_connector::{Owner, Phase};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};

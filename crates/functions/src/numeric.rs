@@ -5,3 +5,4 @@ pub mod decimals;
 pub mod floats;
 pub(crate) mod numbers;
 pub(crate) mod templates;
+pub mod whole;

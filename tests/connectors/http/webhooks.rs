@@ -181,7 +181,7 @@ fn a_token_and_tls_guard_the_table() {
     }
     let mut roots = RootCertStore::empty();
     roots.add(identity.cert.der().clone()).unwrap();
-    let config = ClientConfig::builder_with_provider(highwater::tls::provider());
+    let config = ClientConfig::builder_with_provider(highwater_core::tls::provider());
     let config = Arc::new(
         config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth(),
     );

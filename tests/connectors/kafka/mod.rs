@@ -24,14 +24,13 @@ use crate::support::kafka::{
 use arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Field, Schema};
 use highwater::batch::Batch;
-use highwater::broker::{Broker, Config};
-use highwater::connector::builtin::CONNECTORS;
-use highwater::connector::kafka::{KafkaSink, KafkaSource};
-use highwater::connector::{
-    Changes, Context, OptionText, Options, Polled, Shard, Sink, Source, Split, SplitStart, Table,
-};
+use highwater::connector::{Changes, Context, Options, Polled, Shard, Sink, Source, Split, SplitStart, Table};
 use highwater::error::{Error, ErrorKind, Result};
 use highwater::time::SystemClock;
+use highwater_broker::{Broker, Config};
+use highwater_builtin::CONNECTORS;
+use highwater_connector::OptionText;
+use highwater_kafka::{KafkaSink, KafkaSource};
 use rdkafka::error::KafkaError;
 use rdkafka::producer::{BaseProducer, Producer};
 use std::collections::BTreeMap;

@@ -4,9 +4,9 @@ use super::*;
 use crate::support::kafka::create_topic_named;
 use crate::support::landing::Run;
 use crate::support::pipeline::plan;
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
-use highwater::connector::kafka::source::PartitionRange;
+use highwater_checkpoint::store::Store;
+use highwater_kafka::source::PartitionRange;
 
 /// Declares `name`, a table of lines with further `options`.
 fn declare(name: &str, bootstrap: &str, options: &str) -> String {

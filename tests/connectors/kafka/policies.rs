@@ -3,7 +3,7 @@
 use super::*;
 use crate::support::kafka::frame;
 use crate::support::landing::Run;
-use highwater::checkpoint::store::Store;
+use highwater_checkpoint::store::Store;
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 

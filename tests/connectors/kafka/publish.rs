@@ -540,8 +540,7 @@ pub fn what_a_topic_never_takes_is_refused_with_its_reason(bootstrap: &str) {
     let columns =
         [("line", DataType::Utf8), ("ts", DataType::Timestamp(arrow::datatypes::TimeUnit::Microsecond, None))];
     let mut table = table(&columns, &[], &[("topic", &topic), (BOOTSTRAP, bootstrap), ("format", "raw")]);
-    let spec =
-        highwater::connector::find_metadata(highwater::connector::kafka::METADATA, "kafka", "timestamp").unwrap();
+    let spec = highwater_connector::find_metadata(highwater_kafka::METADATA, "kafka", "timestamp").unwrap();
     table.metadata.insert(1, highwater::connector::MetadataColumn { spec, is_virtual: false });
     let sink = KafkaSink::new(&table).unwrap();
     let (mut shard, mut stager) =
@@ -585,7 +584,7 @@ pub fn records_that_are_refused_for_good_can_be_left_out(bootstrap: &str) {
     let all_bad = rows(0..1);
     kafka::set_topic(bootstrap, &topic, "cleanup.policy", "compact");
     let shard = job_name(&topic);
-    let mut left_out: Vec<highwater::connector::RefusedRecords> = Vec::new();
+    let mut left_out: Vec<highwater_connector::RefusedRecords> = Vec::new();
     let mut publish = |epoch, records: &[Batch]| loop {
         let mut publisher = staging.publisher(&shard, &context()).unwrap();
         left_out.iter().for_each(|records| publisher.leave_out(records));

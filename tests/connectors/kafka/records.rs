@@ -5,8 +5,9 @@ use arrow::array::{BinaryArray, MapBuilder, StringBuilder, TimestampMicrosecondA
 use arrow::array::{BinaryBuilder, MapFieldNames};
 use arrow::datatypes::TimeUnit;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use highwater::connector::kafka::METADATA;
-use highwater::connector::{MetadataColumn, find_metadata};
+use highwater::connector::MetadataColumn;
+use highwater_connector::find_metadata;
+use highwater_kafka::METADATA;
 use rdkafka::message::{Header, OwnedHeaders};
 
 /// `table`, in which these columns are the metadata of these names; `true` if they are VIRTUAL.

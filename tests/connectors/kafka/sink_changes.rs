@@ -2,10 +2,10 @@
 
 use super::publish::{committed, job_name};
 use super::*;
-use highwater::connector::Delivery;
 use highwater::connector::ShardName;
-use highwater::connector::delay::DelayKind;
-use highwater::connector::pins::{Pins, SinkRun};
+use highwater_connector::Delivery;
+use highwater_connector::delay::DelayKind;
+use highwater_connector::pins::{Pins, SinkRun};
 use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;

@@ -3,9 +3,9 @@
 use super::together::{accounts, are_copied, copy, define};
 use crate::support::postgres::sql;
 use crate::support::sources::{Program, folder_with};
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::manifest::Manifest;
-use highwater::checkpoint::store::Store;
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::store::Store;
 use std::path::Path;
 
 /// What grows with age is three times as large after the last round as after the second.

@@ -5,7 +5,7 @@ use super::together::{define, table};
 use crate::support::kafka::{create_topic, kcat};
 use crate::support::postgres::{sql, unique};
 use crate::support::sources::{Program, folder_with};
-use highwater::broker::{Broker, Config};
+use highwater_broker::{Broker, Config};
 use std::collections::{BTreeMap, BTreeSet};
 
 const TABLES: &str = "

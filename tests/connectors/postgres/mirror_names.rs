@@ -4,11 +4,13 @@ use super::changes::database;
 use crate::support::kafka::read_back;
 use crate::support::postgres::sql;
 use crate::support::sources::{Program, folder_with, refused};
-use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
 use highwater::error::Result;
-use highwater::plan::{Choices, Plan};
-use highwater::sql::{Text, plan_with};
+use highwater::plan::Plan;
+use highwater::sql::Text;
+use highwater_broker::{Broker, Config};
+use highwater_plan::Choices;
+use highwater_sql::plan_with;
 
 /// Creates a table with one row for each of `names`, in this order.
 fn create(url: &str, schema: &str, names: &[&str]) {

@@ -37,9 +37,11 @@ mod writers;
 use crate::support::postgres::Server;
 use crate::support::waiting::back_off;
 use arrow::datatypes::{DataType, Field, Schema};
-use highwater::connector::{Context, OptionText, Options, Sink, Table, postgres};
+use highwater::connector::{Context, Options, Sink, Table};
 use highwater::error::Error;
 use highwater::time::SystemClock;
+use highwater_connector::OptionText;
+use highwater_databases::postgres;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

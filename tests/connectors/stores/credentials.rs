@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::support::web::Web;
-use highwater::access::{POLICY_ENV, Policy};
+use highwater_core::access::{POLICY_ENV, Policy};
 
 /// The output of a run that reads `table`. With `allowed` it has the policy of a server that allows these variables.
 /// `mock` is its proxy and its metadata service, so no request can leave this machine.

@@ -235,7 +235,7 @@ fn a_table_that_allows_constraints_gets_checkpoints_with_its_protocol() {
         lake.table.write(10..11).unwrap();
         let file = fs::File::open(lake.path(3).with_extension("checkpoint.parquet")).unwrap();
         let batches = parquet::arrow::arrow_reader::ParquetRecordBatchReader::try_new(file, 100).unwrap();
-        let actions = batches.flat_map(|rows| highwater::format::json::objects_of(&rows.unwrap()).unwrap());
+        let actions = batches.flat_map(|rows| highwater_format::json::objects_of(&rows.unwrap()).unwrap());
         let mut actions = actions.map(|action| serde_json::from_str::<Value>(&action).unwrap());
         let kept = actions.find(|action| action["protocol"].is_object()).unwrap();
         for key in ["minWriterVersion", "writerFeatures"] {

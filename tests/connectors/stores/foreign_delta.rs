@@ -11,7 +11,7 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/connectors/st
 /// All rows of `table`, with the columns of its log.
 fn batches(table: &Definition) -> Vec<RecordBatch> {
     let mut table = table.table();
-    table.schema = highwater::connector::delta::columns(&table.options).unwrap();
+    table.schema = highwater_files::delta::columns(&table.options).unwrap();
     let source = Builtin::default().source(&table, &Vec::from_iter(0..table.schema.fields().len())).unwrap();
     let starts: Vec<SplitStart> = source.splits(&context()).unwrap().iter().map(SplitStart::whole).collect();
     let mut batches = Vec::new();

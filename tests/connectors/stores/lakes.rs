@@ -21,9 +21,9 @@ mod whole_commits;
 use super::*;
 use crate::support::iceberg::{java, proxy};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use highwater::batch::with_weight;
 use highwater::connector::commits::{Committable, Committer};
 use highwater::time::Clock;
+use highwater_core::batch::with_weight;
 use std::path::PathBuf;
 
 /// A change of the row with an id: its kind and number, or none to delete it.

@@ -6,10 +6,11 @@
 //! all these connectors declare alike. The connectors' own tables leave them out, and link to the heading above that section.
 
 use crate::support::documents;
-use highwater::connector::builtin::CONNECTORS;
-use highwater::connector::{ConnectorSpec, FORMATS, OptionSpec, Preset, Side, TABLE_OPTIONS, Takes, registry};
-use highwater::plan::type_name;
-use highwater::sql::SETTINGS;
+use highwater::connector::{ConnectorSpec, OptionSpec, Preset, Side, Takes};
+use highwater_builtin::CONNECTORS;
+use highwater_connector::{FORMATS, TABLE_OPTIONS, registry};
+use highwater_plan::type_name;
+use highwater_sql::SETTINGS;
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -5,8 +5,9 @@
 use crate::support::documents::root;
 use crate::support::snippets::run;
 use highwater::connector::builtin::Builtin;
-use highwater::plan::NoConnectors;
-use highwater::sql::{FunctionInfo, FunctionKind, Text, functions, plan};
+use highwater::sql::{Text, plan};
+use highwater_plan::NoConnectors;
+use highwater_sql::{FunctionInfo, FunctionKind, functions};
 use std::collections::BTreeMap;
 use std::fs;
 

@@ -4,7 +4,7 @@
 
 use super::{Machine, topic, wait_for};
 use crate::support::kafka::{Kafka, create_topic, produce, producer, read_back};
-use highwater::runtime::spawn::descendants;
+use highwater_runtime::process::spawn::descendants;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rand::seq::{IndexedRandom, SliceRandom};

@@ -2,7 +2,7 @@
 
 use super::{Answer, COPY, Machine, PATIENCE, broker_with, topic, wait_for};
 use crate::support::kafka::{produce_texts, producer};
-use highwater::runtime::spawn::descendants;
+use highwater_runtime::process::spawn::descendants;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::Producer;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};

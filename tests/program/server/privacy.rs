@@ -2,7 +2,7 @@
 
 use super::guards::{reading, writing};
 use super::{COPY, Machine, folder_with, topic, wait_for};
-use highwater::broker::{Broker, Config};
+use highwater_broker::{Broker, Config};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::fs::{self, File, Permissions};
@@ -110,7 +110,7 @@ fn a_server_in_or_above_a_home_folder_refuses_hidden_files() {
         let mut machine = Machine::unstarted(folder_with(&files), None);
         symlink("../.ssh", machine.path("ann/data/keys")).unwrap();
         let home = machine.folder.path().canonicalize().unwrap().join(home);
-        let home = highwater::access::resolve(&home).unwrap();
+        let home = highwater_core::access::resolve(&home).unwrap();
         machine.environment = vec![("HOME", home.display().to_string())];
         machine.options = options.iter().map(|option| (*option).to_owned()).collect();
         machine.start();

@@ -54,7 +54,8 @@ fn a_table_has_the_options_of_its_catalog() {
         ("CREATE TEMPORARY TABLE u (n AS id + 1) LIKE b.t", "'catalog-database' = 'b', 'catalog-table' = 't'", "'u'"),
     ] {
         let sql = format!("{HEAD} {statement}");
-        let relation = sql::relations(Text { name: "job", sql: &sql }, &Builtin::default()).unwrap().pop().unwrap();
+        let relation =
+            highwater_sql::relations(Text { name: "job", sql: &sql }, &Builtin::default()).unwrap().pop().unwrap();
         let declaration = relation.declaration.unwrap().replace("\n  ", " ");
         assert!(declaration.contains(present) && !declaration.contains(absent), "{declaration}");
     }

@@ -1,10 +1,12 @@
 //! Flink's connectors, formats and options, and what they are translated to.
 
-use highwater::connector::builtin::{Builtin, CONNECTORS};
-use highwater::connector::flink::{option_targets, translated};
-use highwater::connector::kafka::KafkaSink;
-use highwater::connector::{ConnectorSpec, NamedOption, OptionText, Options, Table};
+use highwater::connector::builtin::Builtin;
+use highwater::connector::{ConnectorSpec, NamedOption, Options, Table};
 use highwater::sql::{self, Text};
+use highwater_builtin::CONNECTORS;
+use highwater_connector::OptionText;
+use highwater_connector::flink::{option_targets, translated};
+use highwater_kafka::KafkaSink;
 
 /// Checks what `given` becomes: the options with their values, the defaults that they replace after `+`, then errors.
 fn check(given: &str, expected: &str) {

@@ -3,10 +3,10 @@
 use crate::support::kafka::{create_topic, produce_texts};
 use crate::support::pipeline::{Shape, plan, run_with};
 use arrow::array::AsArray;
-use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::sql::{self, Text};
+use highwater_broker::{Broker, Config};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use std::fs;

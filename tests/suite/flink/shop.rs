@@ -4,9 +4,9 @@
 use crate::support::kafka::{create_topic_named, produce_texts};
 use crate::support::pipeline::{Shape, run_with};
 use arrow::array::AsArray;
-use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
+use highwater_broker::{Broker, Config};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

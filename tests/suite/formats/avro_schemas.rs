@@ -9,8 +9,8 @@ use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::connector::{Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::Result;
-use highwater::format::schemas::{RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
-use highwater::format::{Format, avro_messages, debezium_avro};
+use highwater_format::schemas::{RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
+use highwater_format::{Format, avro_messages, debezium_avro};
 use std::sync::{Arc, OnceLock};
 
 /// The built-in connectors, which keep the columns of the table that is written, as a format gets them.

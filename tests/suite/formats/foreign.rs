@@ -12,10 +12,10 @@ use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::connector::{Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::{Error, Result};
-use highwater::format::bad_records::{Decoding, OnBad, decode_with_policy};
-use highwater::format::schemas::{Language, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
-use highwater::format::{Format, avro_inference, avro_messages};
 use highwater::sql::{self, Text};
+use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
+use highwater_format::schemas::{Language, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
+use highwater_format::{Format, avro_inference, avro_messages};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -54,7 +54,8 @@ fn the_times_of_debezium_are_inferred_from_avro_as_from_json() {
     let row = json!({ "type": "record", "name": "Value", "fields": [time("Date", "int"), time("Timestamp", "long")] });
     let fields = json!([{ "name": "before", "type": ["null", row] }, { "name": "op", "type": "string" }]);
     let columns =
-        sql::avro_columns(&json!({ "type": "record", "name": "Envelope", "fields": fields }).to_string()).unwrap();
+        highwater_sql::avro_columns(&json!({ "type": "record", "name": "Envelope", "fields": fields }).to_string())
+            .unwrap();
     assert_eq!(columns.iter().map(|(_, kind)| kind).collect::<Vec<_>>(), ["DATE", "TIMESTAMP(3)"]);
 }
 

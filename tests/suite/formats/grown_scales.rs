@@ -4,8 +4,8 @@ use crate::support::pipeline::{Shape, run_with};
 use arrow::array::{AsArray, BinaryArray};
 use arrow::datatypes::{DataType, Decimal128Type, Field, Schema};
 use highwater::connector::builtin::Builtin;
-use highwater::format::declared::{DeclaredField, mark_inferred};
-use highwater::format::{Format, avro_messages, debezium_avro};
+use highwater_format::declared::{DeclaredField, mark_inferred};
+use highwater_format::{Format, avro_messages, debezium_avro};
 use serde_json::json;
 use std::sync::Arc;
 

@@ -2,9 +2,9 @@
 
 use crate::support::kafka;
 use crate::support::pipeline::{Shape, run_with, sorted};
-use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
+use highwater_broker::{Broker, Config};
 use rdkafka::producer::{BaseRecord, Producer};
 use std::fs;
 use std::sync::Arc;

@@ -5,13 +5,13 @@ use crate::support::pipeline::{Shape, for_seeds, run_with, sorted, texts};
 use crate::support::web::Web;
 use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::error::Error;
-use highwater::format::bad_records::{Decoding, OnBad, decode_with_policy};
-use highwater::format::schemas::{self, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
-use highwater::format::{Format, avro_messages, protobuf};
+use highwater_broker::{Broker, Config};
+use highwater_format::bad_records::{Decoding, OnBad, decode_with_policy};
+use highwater_format::schemas::{self, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
+use highwater_format::{Format, avro_messages, protobuf};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
@@ -616,7 +616,7 @@ fn a_registry_is_asked_until_it_gives_a_schema_with_all_its_references() {
         _ => (404, None, String::new()),
     });
     let start = Instant::now();
-    let found = highwater::connector::kafka::sample::registered(&web.address, 7).unwrap();
+    let found = highwater_kafka::sample::registered(&web.address, 7).unwrap();
     assert!(start.elapsed() >= Duration::from_secs(1));
     assert_eq!((found.text.as_str(), found.references.len()), ("\"Kind\"", 1));
     assert_eq!(found.references[0], ("Kind".to_owned(), "\"int\"".to_owned()));

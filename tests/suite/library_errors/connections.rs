@@ -3,13 +3,13 @@
 use super::assert_invalid;
 use crate::support::pipeline::{LIMIT, within};
 use crate::support::web::Web;
-use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
-use highwater::connector::certificates::{is_about_certificate, is_server_untrusted};
 use highwater::error::{Error, Result};
 use highwater::runtime::{self, Workers};
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
+use highwater_broker::{Broker, Config};
+use highwater_connector::certificates::{is_about_certificate, is_server_untrusted};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
@@ -65,7 +65,7 @@ impl Tls {
     /// `prelude` is the part of a protocol before the handshake.
     fn start(prelude: fn(&mut TcpStream) -> io::Result<()>) -> Tls {
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let provider = highwater::tls::provider();
+        let provider = highwater_core::tls::provider();
         let mut roots = RootCertStore::empty();
         roots.add(identity.cert.der().clone()).unwrap();
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build().unwrap();

@@ -2,10 +2,10 @@
 
 use crate::support::landing::{Run, net_rows};
 use crate::support::pipeline::{SHAPES, Shape, for_seeds, plan, run_with, sorted};
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::error::{ErrorKind, Result};
+use highwater_checkpoint::store::Store;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs;

@@ -2,7 +2,7 @@
 
 use crate::support::pipeline::{Shape, Table, for_seeds, plan, run};
 use highwater::connector::builtin::Builtin;
-use highwater::runtime::metrics::Snapshot;
+use highwater_runtime::metrics::Snapshot;
 use rand::RngExt;
 use std::collections::BTreeMap;
 

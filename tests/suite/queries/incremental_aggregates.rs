@@ -6,9 +6,9 @@ use arrow::datatypes::DataType;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::extensions::Extensions;
 use highwater::expr::ScalarFunction;
-use highwater::plan::{Choices, Rules};
-use highwater::sql::{self, Text};
+use highwater::sql::Text;
 use highwater::testing::{self, Options};
+use highwater_plan::{Choices, Rules};
 use rand::prelude::*;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -196,7 +196,8 @@ fn a_query_of_an_earlier_release_keeps_its_rounding_only_where_results_are_store
     ] {
         let text = Text { name: "p.sql", sql: &format!("{TABLE} {target} {query};") };
         let found = [Rules::OF_0_3, Rules::default()].map(|rules| {
-            let plan = sql::plan_with(text, &[], &Choices { rules, ..Choices::default() }, &Builtin::default());
+            let plan =
+                highwater_sql::plan_with(text, &[], &Choices { rules, ..Choices::default() }, &Builtin::default());
             plan.unwrap().explain_text().contains(" incrementally")
         });
         assert_eq!(found, [is_incremental, true], "{target} {query}");

@@ -5,7 +5,7 @@ use crate::row;
 use crate::support::pipeline::{Row, SECOND, SHAPES, Table, assert_same, expected, for_seeds, plan, run_with, sorted};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::plan::{Action, Step};
+use highwater_plan::{Action, Step};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;

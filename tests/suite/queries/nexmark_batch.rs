@@ -9,7 +9,7 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::plan::WEIGHT;
+use highwater_plan::WEIGHT;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ fn count(sum: &mut BTreeMap<String, i64>, batch: &RecordBatch) {
     let formatters: Vec<_> = columns.map(|c| ArrayFormatter::try_new(c.as_ref(), &options).unwrap()).collect();
     for row in 0..batch.num_rows() {
         let text = formatters.iter().map(|f| f.value(row).to_string()).collect::<Vec<_>>().join(" | ");
-        let weight = weight.map_or(1, |_| highwater::batch::changes::weights(batch)[row]);
+        let weight = weight.map_or(1, |_| highwater_core::batch::changes::weights(batch)[row]);
         *sum.entry(text).or_default() += weight;
     }
 }

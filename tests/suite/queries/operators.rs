@@ -5,16 +5,16 @@ use crate::support::pipeline::{
     Row, SECOND, Session, Sessions, Table, batch, expected, for_seeds, plan, texts, windows,
 };
 use arrow::array::RecordBatch;
-use highwater::batch::keys::split_by_key;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::operator::aggregate::{Aggregate, Feed};
-use highwater::operator::pre_aggregate::{PreAggregate, PreAggregation};
-use highwater::operator::session::{PreSessions, SessionAggregate};
-use highwater::operator::updating::UpdatingAggregate;
 use highwater::operator::{Operator, Output};
-use highwater::plan::{Action, Aggregation, Grouping, Step};
 use highwater::time::Watermark;
+use highwater_core::batch::keys::split_by_key;
+use highwater_operator::aggregate::pre_aggregate::{PreAggregate, PreAggregation};
+use highwater_operator::aggregate::session::{PreSessions, SessionAggregate};
+use highwater_operator::aggregate::updating::UpdatingAggregate;
+use highwater_operator::aggregate::windowed::{Aggregate, Feed};
+use highwater_plan::{Action, Aggregation, Grouping, Step};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;

@@ -17,9 +17,9 @@ use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySource;
 use highwater::connector::{Changes, Context, Shard, Sink};
 use highwater::error::Result;
-use highwater::plan::{Action, Emit};
 use highwater::runtime::{self, Workers};
 use highwater::time::SystemClock;
+use highwater_plan::{Action, Emit};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -374,10 +374,10 @@ fn told(text: &str, connectors: &Builtin, threads: usize) -> Vec<BTreeMap<String
     let mut sums = Vec::new();
     for batches in epochs.iter() {
         for batch in batches {
-            let weight = batch.schema().index_of(highwater::plan::WEIGHT).ok();
+            let weight = batch.schema().index_of(highwater_plan::WEIGHT).ok();
             let width = weight.unwrap_or(batch.num_columns());
             let weights: Vec<i64> = match weight {
-                Some(column) => highwater::batch::changes::weights(batch)[..batch.column(column).len()].to_vec(),
+                Some(column) => highwater_core::batch::changes::weights(batch)[..batch.column(column).len()].to_vec(),
                 None => vec![1; batch.num_rows()],
             };
             for (row, weight) in texts(batch, width).into_iter().zip(weights) {
@@ -676,5 +676,5 @@ fn rows_that_are_only_so_far_apart_are_kept_for_so_long() {
     let plan = plan(&text.replace("nothing", "memory"), &connectors);
     let explained = plan.explain_text();
     assert!(explained.contains("by watermark of a, b, and 5s of the first input, 10s of the second"), "{explained}");
-    assert!(plan.steps.iter().all(|step| step.emit == highwater::plan::Emit::Append), "{explained}");
+    assert!(plan.steps.iter().all(|step| step.emit == highwater_plan::Emit::Append), "{explained}");
 }

@@ -5,11 +5,13 @@ use crate::support::pipeline::{for_seeds, texts};
 use arrow::array::{ArrayRef, Int64Array, StringArray, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater::batch::Batch;
-use highwater::operator::as_of::TemporalJoin;
-use highwater::operator::{MultiInputOperator, Output};
-use highwater::plan::{AsOf, JoinKind, JoinScope, JoinSide, JoinStep, WEIGHT, event_time_type};
-use highwater::state::{Delta, groups_of};
+use highwater::operator::Output;
+use highwater::state::Delta;
 use highwater::time::Watermark;
+use highwater_core::state::groups_of;
+use highwater_operator::join::as_of::TemporalJoin;
+use highwater_plan::operator::MultiInputOperator;
+use highwater_plan::{AsOf, JoinKind, JoinScope, JoinSide, JoinStep, WEIGHT, event_time_type};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -96,7 +98,7 @@ fn feed(rng: &mut StdRng, operators: &mut [TemporalJoin], port: usize, rows: &[(
     while !rest.is_empty() {
         let (piece, others) = rest.split_at(rng.random_range(1..=rest.len()));
         for (owner, rows) in
-            highwater::batch::keys::split_by_key(&batch(piece, changes), &[0], operators.len()).unwrap()
+            highwater_core::batch::keys::split_by_key(&batch(piece, changes), &[0], operators.len()).unwrap()
         {
             operators[owner].on_batch(port, rows, &mut out).unwrap();
         }

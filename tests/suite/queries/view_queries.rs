@@ -130,7 +130,8 @@ fn reads_by_key_share_a_plan() {
     let source = highwater::connector::memory::MemorySource::new(Arc::clone(&views[0].1), Vec::new(), 1);
     let connectors = Builtin::default().with_source("v", Arc::new(source));
     let text = |id, region| format!("SELECT * FROM v WHERE id = CAST('{id}' AS bigint) AND region = '{region}'");
-    let prepared = sql::VIEW_PLANNER.prepare(&text(1, "a"), &views, &connectors, &Default::default(), true).unwrap();
+    let prepared =
+        highwater_sql::VIEW_PLANNER.prepare(&text(1, "a"), &views, &connectors, &Default::default(), true).unwrap();
     assert!(prepared.is_small);
     assert_eq!(prepared.bind(&text(250, "other")).unwrap().len(), 2);
 }

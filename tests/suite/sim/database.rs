@@ -4,10 +4,11 @@ use super::tables::{Append, Session, Tables};
 use super::target::{Client, Target};
 use super::world::{Life, World};
 use crate::support::pipeline::texts;
-use highwater::connector::groups::{Backlog, GroupMember, GroupPublisher, GroupShard};
-use highwater::connector::{Context, RefusedRecords};
+use highwater::connector::Context;
 use highwater::error::{Error, Result};
 use highwater::time::Epoch;
+use highwater_connector::RefusedRecords;
+use highwater_connector::groups::{Backlog, GroupMember, GroupPublisher, GroupShard};
 use rand::rngs::StdRng;
 use std::sync::Arc;
 

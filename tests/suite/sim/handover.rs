@@ -9,11 +9,11 @@ use super::{
 use crate::support::pipeline::{Shape, run};
 use crate::support::queries::{QUERIES, text};
 use arrow::datatypes::SchemaRef;
-use highwater::checkpoint::log::{Log, Order};
 use highwater::connector::{Context, Polled, Source, Split, SplitStart};
 use highwater::error::{Error, ErrorKind};
-use highwater::plan::Action;
-use highwater::runtime::handover::Progress;
+use highwater_checkpoint::log::{Log, Order};
+use highwater_plan::Action;
+use highwater_runtime::handover::Progress;
 use highwater_start::inheritance::Successor;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

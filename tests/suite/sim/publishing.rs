@@ -7,7 +7,7 @@ use super::world::{Swarm, World};
 use super::{CALM_STEPS, Definition, Generation};
 use crate::support::pipeline::Table;
 use crate::support::queries::text;
-use highwater::checkpoint::log::Log;
+use highwater_checkpoint::log::Log;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::sync::Arc;

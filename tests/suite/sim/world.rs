@@ -3,10 +3,10 @@
 //! All of it is driven by one seed. Each generation of the run has a [`Life`]: its view of the world, with its own luck. Whatever a
 //! life does to the outside may hand over to the driver before and after, so that it can be killed there, or others come between.
 
-use highwater::checkpoint::store::{Fault, Faults, Operation, Store};
 use highwater::error::{Error, Result};
-use highwater::runtime::simulate::yield_now;
 use highwater::time::{Clock, Micros};
+use highwater_checkpoint::store::{Fault, Faults, Operation, Store};
+use highwater_runtime::simulate::yield_now;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;

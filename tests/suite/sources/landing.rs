@@ -5,14 +5,14 @@ use crate::support::landing::{Run, land, net_rows, newest_manifest, write_lines}
 use crate::support::pipeline::{SECOND, Shape, plan, run_with};
 use arrow::array::{RecordBatch, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
-use highwater::broker::{Broker, Config};
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::connector::{Context, Polled, RowOrder, Source, Split, SplitStart};
 use highwater::error::Result;
-use highwater::runtime::replay::replay_all;
 use highwater::time::SystemClock;
+use highwater_broker::{Broker, Config};
+use highwater_checkpoint::store::Store;
+use highwater_runtime::replay::replay_all;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::Path;

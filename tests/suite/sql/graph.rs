@@ -512,7 +512,7 @@ fn is_valid(yaml: &str) -> bool {
 
 #[test]
 fn the_schema_in_the_documents_is_that_of_the_parser() {
-    let text = format!("{:#}\n", graph::schema());
+    let text = format!("{:#}\n", highwater_sql::graph::schema());
     if std::env::var_os("UPDATE_SCHEMA").is_some() {
         fs::write(schema_path(), &text).unwrap();
     }

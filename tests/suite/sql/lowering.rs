@@ -3,7 +3,8 @@
 use highwater::connector::extensions::Extensions;
 use highwater::connector::{Changes, Connectors, Context, Shard, Sink, SinkInput, Source, Table};
 use highwater::error::Result;
-use highwater::plan::{Plan, Position};
+use highwater::plan::Plan;
+use highwater_plan::Position;
 use highwater_sql::{self as sql, Text};
 use std::cell::RefCell;
 use std::sync::Arc;

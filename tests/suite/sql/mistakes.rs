@@ -4,9 +4,10 @@
 //! `UPDATE_MISTAKES=1` writes the answers; read what it wrote: what is wrong, where, and what to do must be there.
 
 use highwater::connector::builtin::Builtin;
-use highwater::error::{Error, ErrorKind, Result, report};
+use highwater::error::{Error, ErrorKind, Result};
 use highwater::graph;
 use highwater::sql::{self, Text};
+use highwater_core::error::report;
 use std::fs;
 use std::path::{Path, PathBuf};
 

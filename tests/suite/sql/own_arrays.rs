@@ -1,8 +1,9 @@
 //! The plans of queries over a row's own arrays. Their results are in slt/own_arrays.slt.
 
 use highwater::connector::builtin::Builtin;
-use highwater::plan::{Emit, Plan};
+use highwater::plan::Plan;
 use highwater::sql::{self, Text};
+use highwater_plan::Emit;
 
 const TOTAL: &str = "(SELECT sum(i.price) FROM UNNEST(items) AS i)";
 

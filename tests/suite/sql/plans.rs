@@ -1,14 +1,15 @@
 //! SQL in, plans and errors out. No pipeline runs here, so the connectors are stand-ins that know only what planning asks.
 
 use arrow::datatypes::{Schema, SchemaRef};
-use highwater::connector::kafka::METADATA;
 use highwater::connector::{
-    CONNECTOR, Changes, ConnectorSpec, Connectors, Context, OptionSpec, Options, Preset, Publisher, Shard, ShardName,
-    Sink, SinkInput, Source, Split, SplitStart, Stager, Staging, Table, Takes,
+    Changes, ConnectorSpec, Connectors, Context, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink,
+    SinkInput, Source, Split, SplitStart, Stager, Staging, Table, Takes,
 };
 use highwater::error::{ErrorKind, Result};
-use highwater::plan::Tick;
 use highwater::sql::{self, Text};
+use highwater_connector::CONNECTOR;
+use highwater_kafka::METADATA;
+use highwater_plan::Tick;
 use highwater_testkit::depth;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::sync::Arc;
@@ -638,7 +639,7 @@ fn explain_gives_plans_and_no_pipeline() {
     let text = format!(
         "{TABLES} EXPLAIN SELECT line FROM lines; EXPLAIN PLAN FOR INSERT INTO counts SELECT line, 1 FROM lines;"
     );
-    let script = sql::script(Text { name: "p.sql", sql: &text }, &[], &Stub).unwrap();
+    let script = highwater_sql::script(Text { name: "p.sql", sql: &text }, &[], &Stub).unwrap();
     assert!(script.plan.is_none());
     assert_eq!(script.explains.len(), 2);
 }
@@ -649,7 +650,7 @@ fn check_error(sql: &str, place: &str, error: &str, advice: &str) {
     let text = format!("{}{sql}", TABLES.replace('\n', " "));
     // Columns count from the start of `sql` on its first line.
     let shift = TABLES.len();
-    let found = match sql::script(Text { name: "p.sql", sql: &text }, &[], &Stub) {
+    let found = match highwater_sql::script(Text { name: "p.sql", sql: &text }, &[], &Stub) {
         Ok(_) => panic!("it is accepted: {sql}"),
         Err(found) => found,
     };
@@ -969,7 +970,7 @@ fn broken_texts_are_refused_and_never_panic() {
             }
         }
         let text = format!("{TABLES}{}", words.join(" "));
-        if let Err(error) = sql::script(Text { name: "p.sql", sql: &text }, &[], &Stub) {
+        if let Err(error) = highwater_sql::script(Text { name: "p.sql", sql: &text }, &[], &Stub) {
             assert!(error.to_string().starts_with("p.sql"), "seed {seed}: no place in {error}\n{}", words.join(" "));
             assert_ne!(error.kind(), ErrorKind::Internal, "seed {seed}: {error}\n{}", words.join(" "));
         }
@@ -1059,7 +1060,7 @@ fn texts_without_end_are_refused() {
         for &levels in depth(&[3_000][..], &[3_000, 50_000]) {
             let value = format!("{}{inner}{}", before.repeat(levels), after.repeat(levels));
             let sql = format!("{TABLES}SELECT {value} FROM bids;");
-            let Err(error) = sql::script(Text { name: "p.sql", sql: &sql }, &[], &Stub) else {
+            let Err(error) = highwater_sql::script(Text { name: "p.sql", sql: &sql }, &[], &Stub) else {
                 panic!("{levels} times {before}…{after} are accepted");
             };
             assert_eq!(error.kind(), ErrorKind::Invalid, "{levels} times {before}…{after}: {error:?}");

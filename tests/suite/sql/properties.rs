@@ -1,8 +1,9 @@
 //! The properties of steps, and the operators that a plan chooses. Results do not show a slower operator, so the choice is tested here.
 
 use highwater::connector::builtin::Builtin;
-use highwater::plan::{Action, Expiry, Plan, Step, Steps};
+use highwater::plan::Plan;
 use highwater::sql::{self, Text};
+use highwater_plan::{Action, Expiry, Step, Steps};
 
 const TABLES: &str = "
     SET 'unbounded_state' = 'true';

@@ -13,10 +13,11 @@ use highwater::connector::memory::{MemorySink, MemorySource};
 use highwater::connector::{ConnectorSpec, Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::{Error, Result};
 use highwater::plan::Plan;
-use highwater::runtime::{self, Workers, replay};
+use highwater::runtime::{self, Workers};
 use highwater::sql::{self, Text};
 use highwater::time::SystemClock;
 use highwater_core::batch::variant::variants_as_json;
+use highwater_runtime::replay;
 use sqllogictest::{
     DB, DBOutput, DefaultColumnType, Runner, default_normalizer, default_validator, strict_column_validator,
 };
@@ -127,7 +128,7 @@ impl DB for Database {
                 let table = second == Some("TABLE") && !statement.contains(" WITH (");
                 let with = if table { " WITH ('connector' = 'memory')" } else { "" };
                 let definition = format!("{}{statement}{with};\n", self.definition);
-                sql::script(Text { name: "slt", sql: &definition }, &[], &self.memory())?;
+                highwater_sql::script(Text { name: "slt", sql: &definition }, &[], &self.memory())?;
                 self.definition = definition;
                 Ok(DBOutput::StatementComplete(0))
             }

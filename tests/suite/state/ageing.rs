@@ -1,7 +1,7 @@
 //! What a checkpoint holds is bounded by the state that is alive, however long a pipeline has run.
 
 use crate::support::landing::{Run, newest_manifest};
-use highwater::checkpoint::store::Store;
+use highwater_checkpoint::store::Store;
 use std::fs::File;
 use std::io::Write;
 

@@ -2,13 +2,13 @@
 
 use crate::support::clock::SkippingClock;
 use crate::support::landing::Run;
-use highwater::checkpoint::log::{Log, Order};
-use highwater::checkpoint::savepoint::save;
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
-use highwater::runtime::handover::Progress;
-use highwater::runtime::{Environment, StartFrom, StartOptions};
 use highwater::time::Clock;
+use highwater_checkpoint::log::{Log, Order};
+use highwater_checkpoint::savepoint::save;
+use highwater_checkpoint::store::Store;
+use highwater_runtime::handover::Progress;
+use highwater_runtime::{Environment, StartFrom, StartOptions};
 use std::fs;
 use std::io::Write;
 use std::sync::Arc;

@@ -4,11 +4,11 @@
 
 use crate::support::clock::{HastyClock, SkippingClock};
 use crate::support::landing::{Run, newest_manifest};
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::savepoint::{open_savepoint, save};
-use highwater::checkpoint::store::{Fault, Faults, Operation, Store};
 use highwater::connector::builtin::Builtin;
-use highwater::runtime::{Environment, Maintenance};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::savepoint::{open_savepoint, save};
+use highwater_checkpoint::store::{Fault, Faults, Operation, Store};
+use highwater_runtime::{Environment, Maintenance};
 use std::io::Write;
 use std::net::TcpListener;
 use std::sync::{Arc, Condvar, Mutex};

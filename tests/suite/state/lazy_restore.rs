@@ -2,11 +2,11 @@
 
 use crate::support::clock::SkippingClock;
 use crate::support::landing::{Run, net_rows, newest_manifest};
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::savepoint::open_savepoint;
-use highwater::checkpoint::store::{Fault, Faults, Operation, Store};
 use highwater::connector::builtin::Builtin;
-use highwater::runtime::{Environment, Maintenance, StartFrom, StartOptions};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::savepoint::open_savepoint;
+use highwater_checkpoint::store::{Fault, Faults, Operation, Store};
+use highwater_runtime::{Environment, Maintenance, StartFrom, StartOptions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::io::Write;

@@ -7,9 +7,9 @@ use arrow::datatypes::FieldRef;
 use highwater::connector::builtin::Builtin;
 use highwater::operator::Output;
 use highwater::plan::Plan;
-use highwater::runtime::dataflow::operators::{StepOperator, operator_of};
 use highwater::state::Delta;
 use highwater::time::Watermark;
+use highwater_operator::construction::{StepOperator, operator_of};
 use rand::prelude::*;
 
 /// A key, a value, and a time in seconds.

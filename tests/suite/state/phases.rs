@@ -3,9 +3,9 @@
 use super::recovery::run_in_changing_lives;
 use crate::support::landing::Run;
 use crate::support::pipeline::{Shape, Table, assert_same, for_seeds, plan, random_state_memory, run};
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::time::SystemClock;
+use highwater_checkpoint::store::Store;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::sync::Arc;

@@ -2,12 +2,13 @@
 
 use crate::support::landing::{Run, net_rows, newest_manifest};
 use crate::support::pipeline::{for_seeds, plan, random_state_memory};
-use highwater::checkpoint::store::Store;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::runtime::replay::replay_all;
-use highwater::runtime::{Environment, StartOptions};
-use highwater::time::{Clock, SystemClock, format_micros};
+use highwater::time::{Clock, SystemClock};
+use highwater_checkpoint::store::Store;
+use highwater_core::time::format_micros;
+use highwater_runtime::replay::replay_all;
+use highwater_runtime::{Environment, StartOptions};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs::{self, OpenOptions};

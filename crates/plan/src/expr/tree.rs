@@ -4,8 +4,8 @@
 //! behind a pointer.
 
 use datafusion_common::Result;
-use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion_expr::LogicalPlan;
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeContainer, TreeNodeRecursion};
+use datafusion_expr::{Expr, LogicalPlan};
 
 type Rewrite<'a, T> = &'a mut dyn FnMut(T) -> Result<Transformed<T>>;
 
@@ -40,4 +40,20 @@ pub fn rewrite_plan(
     mut rewrite: impl FnMut(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
 ) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up_with_subqueries(&mut rewrite as Rewrite<LogicalPlan>)
+}
+
+/// Rewrites the expressions of `node`, and keeps its schema.
+///
+/// DataFusion's own method derives the schema of a projection anew. That fails if an expression now reads a column that
+/// the input has yet to get, and it renames columns that the nodes above still read.
+pub fn rewrite_expressions(
+    node: LogicalPlan,
+    mut rewrite: impl FnMut(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let rewrite = &mut rewrite as Rewrite<Expr>;
+    let LogicalPlan::Projection(mut projection) = node else { return node.map_expressions(rewrite) };
+    Ok(std::mem::take(&mut projection.expr).map_elements(rewrite)?.update_data(|values| {
+        projection.expr = values;
+        LogicalPlan::Projection(projection)
+    }))
 }

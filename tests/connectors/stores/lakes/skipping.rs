@@ -3,9 +3,9 @@
 use super::*;
 use crate::support::landing::{self, net_rows};
 use crate::support::pipeline::{Shape, plan, run_with};
-use highwater::checkpoint::store::Store;
 use highwater::connector::memory::MemorySink;
-use highwater::runtime::replay::replay_all;
+use highwater_checkpoint::store::Store;
+use highwater_runtime::replay::replay_all;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use std::fs;

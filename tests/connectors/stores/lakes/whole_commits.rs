@@ -4,8 +4,8 @@ use super::*;
 use crate::support::landing::{self, net_rows};
 use crate::support::pipeline::texts;
 use crate::support::sources::{Program, folder_with};
-use highwater::checkpoint::store::Store;
 use highwater::connector::memory::MemorySink;
+use highwater_checkpoint::store::Store;
 
 const ROWS: i64 = 600;
 

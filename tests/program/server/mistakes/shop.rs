@@ -4,7 +4,7 @@ use super::super::{broker_with, topic};
 use crate::faults::job::{PARTITIONS, committed};
 use crate::support::kafka::{create_topic_named, produce, producer};
 use crate::support::postgres::{Server, sql, unique};
-use highwater::broker::{Broker, Config};
+use highwater_broker::{Broker, Config};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use rand_pcg::Pcg64Mcg;

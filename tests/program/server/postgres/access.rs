@@ -1,10 +1,10 @@
 //! TLS and passwords, with a server in this process whose certificate and token the test changes.
 
 use super::{answer, connect, state_of};
-use highwater::access::Policy;
-use highwater::cluster::postgres::{self, Access};
-use highwater::cluster::server::{Network, NodeOptions, Places, Server};
 use highwater::time::SystemClock;
+use highwater_core::access::Policy;
+use highwater_server::node::{Network, NodeOptions, Places, Server};
+use highwater_server::postgres::{self, Access};
 use native_tls::{Certificate, TlsConnector};
 use postgres_native_tls::MakeTlsConnector;
 use rustls::ServerConfig;
@@ -18,7 +18,7 @@ use tokio_postgres::{Client, Error};
 fn certificate() -> (Arc<ServerConfig>, MakeTlsConnector) {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let config = ServerConfig::builder_with_provider(highwater::tls::provider());
+    let config = ServerConfig::builder_with_provider(highwater_core::tls::provider());
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let trusting =
         TlsConnector::builder().add_root_certificate(Certificate::from_der(made.cert.der()).unwrap()).build();

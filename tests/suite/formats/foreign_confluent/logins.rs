@@ -194,7 +194,7 @@ fn client_credentials_are_read_from_the_properties_of_librdkafka_and_of_java() {
 fn a_registry_and_a_service_are_trusted_by_the_authority_of_their_table() {
     let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
-    let config = ServerConfig::builder_with_provider(highwater::tls::provider());
+    let config = ServerConfig::builder_with_provider(highwater_core::tls::provider());
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![identity.cert.der().clone()], key).unwrap());
     let address = serve(move |socket| {

@@ -1,14 +1,14 @@
 //! Simulated followers: they are admitted, restore, backfill and catch up, and may die or freeze at any time.
 
 use super::{BACKFILL, Machine, Process, RESTORE, Server, TICK, World, ended};
-use highwater::cluster::decide::{LocalFollower, LocalState};
-use highwater::cluster::handover::watchdog::{Primary, Watchdog};
-use highwater::cluster::handover::{FollowerEnd, Update};
-use highwater::cluster::problem::Problem;
-use highwater::cluster::record::{Name, Outcome};
-use highwater::cluster::state::{Course, Follower, Pipeline, State};
-use highwater::runtime::handover::Progress;
 use highwater_core::error::Error;
+use highwater_runtime::handover::Progress;
+use highwater_server::cluster::decide::{LocalFollower, LocalState};
+use highwater_server::cluster::handover::watchdog::{Primary, Watchdog};
+use highwater_server::cluster::handover::{FollowerEnd, Update};
+use highwater_server::cluster::record::{Name, Outcome};
+use highwater_server::cluster::state::{Course, Follower, Pipeline, State};
+use highwater_server::problem::Problem;
 use std::time::Duration;
 
 /// The versions whose followers meet an obstacle, and fail, in their backfills.

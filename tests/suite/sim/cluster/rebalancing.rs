@@ -1,8 +1,8 @@
 //! Nodes that join and return while nothing else goes wrong.
 
 use super::{FAULTS, MACHINES, REBALANCE_AFTER, World, pipeline};
-use highwater::cluster::record::{Deployment, Event, Spec};
-use highwater::cluster::transitions::TRANSITION_TIMEOUT;
+use highwater_server::cluster::record::{Deployment, Event, Spec};
+use highwater_server::cluster::transitions::TRANSITION_TIMEOUT;
 use highwater_testkit::depth;
 use std::time::Duration;
 

@@ -2,15 +2,15 @@
 //! states are the real ones. Loads are in units of the rows that one worker can process.
 
 use super::{FAULTS, MACHINES, World, pipeline};
-use highwater::cluster::problem::Problem;
-use highwater::cluster::record::{Autoscale, Deployment, Event, Record, Rollback, Spec};
-use highwater::cluster::scaling::{Observation, Rescale, Scaler, free_slots};
-use highwater::cluster::state::{SpecRecord, State};
-use highwater::cluster::view::Summary;
-use highwater::cluster::why::why;
 use highwater_core::error::Error;
 use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::{Facts, Release, SplitFacts, StepFacts, WorkerFacts};
+use highwater_server::cluster::record::{Autoscale, Deployment, Event, Record, Rollback, Spec};
+use highwater_server::cluster::state::{SpecRecord, State};
+use highwater_server::diagnosis::why::why;
+use highwater_server::model::view::Summary;
+use highwater_server::problem::Problem;
+use highwater_server::scaling::{Observation, Rescale, Scaler, free_slots};
 use highwater_testkit::depth;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

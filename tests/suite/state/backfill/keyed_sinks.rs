@@ -3,10 +3,10 @@
 use super::{World, keyed, view, wait_for_rows, with};
 use crate::support::landing::{Run, newest_manifest};
 use crate::support::pipeline::for_seeds;
-use highwater::checkpoint::log::{Log, Record};
-use highwater::checkpoint::manifest::{Manifest, ManifestRef};
-use highwater::checkpoint::store::Store;
-use highwater::runtime::StartOptions;
+use highwater_checkpoint::log::{Log, Record};
+use highwater_checkpoint::manifest::{Manifest, ManifestRef};
+use highwater_checkpoint::store::Store;
+use highwater_runtime::StartOptions;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use std::collections::BTreeSet;

@@ -3,12 +3,12 @@
 use super::{COPY, Output, World, change, rows_of_view, view, wait_for_rows};
 use crate::support::landing::newest_manifest;
 use crate::support::pipeline::{for_seeds, plan};
-use highwater::checkpoint::log::Log;
-use highwater::checkpoint::store::Store;
 use highwater::connector::Context;
-use highwater::runtime::StartOptions;
-use highwater::runtime::backfill::{InexactOutput, inexact_outputs};
 use highwater::time::SystemClock;
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::store::Store;
+use highwater_runtime::StartOptions;
+use highwater_runtime::backfill::{InexactOutput, inexact_outputs};
 use highwater_start::{Purpose, Start, Stored, prepare};
 use rand::RngExt;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Definitions that are undone, against a run that never had them.
 
 use super::*;
-use highwater::checkpoint::savepoint;
+use highwater_checkpoint::savepoint;
 
 fn change_options() -> StartOptions {
     with(|options| (options.save_first, options.drop_state) = (true, true))
@@ -56,7 +56,7 @@ fn after_any_mistake_and_its_undo_views_and_tables_equal_those_of_a_fresh_run() 
         run_with_input(&mut world, &statements(&bad), change_options(), rng);
         if rng.random_bool(0.2) {
             let store = Store::open(&format!("{}/store", world.folder.path().display()), "pipeline").unwrap();
-            let mut log = highwater::checkpoint::log::Log::read(&store).unwrap();
+            let mut log = highwater_checkpoint::log::Log::read(&store).unwrap();
             let name = savepoint::names(&store).unwrap().remove(0);
             savepoint::remove(&store, &mut log, &name).unwrap();
         }
@@ -118,7 +118,7 @@ fn an_undo_reads_only_the_input_since_the_savepoint_and_leaves_other_sinks_and_w
 fn a_start_from_a_savepoint_corrects_keyed_sinks_and_repeats_the_rows_of_others() {
     let (mut world, good) = world_with_lost_filter();
     let store = Store::open(&format!("{}/store", world.folder.path().display()), "pipeline").unwrap();
-    let from = highwater::runtime::StartFrom::Savepoint(savepoint::names(&store).unwrap().remove(0));
+    let from = highwater_runtime::StartFrom::Savepoint(savepoint::names(&store).unwrap().remove(0));
     let run = world.start(&good, with(|options| options.from = from));
     wait_for_rows(&run, "source events", 2);
     run.stop();

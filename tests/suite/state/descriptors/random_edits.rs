@@ -2,8 +2,8 @@
 
 use super::plan_of;
 use crate::support::manifests::manifest_of;
-use highwater::checkpoint::decide::match_states;
 use highwater::plan::Plan;
+use highwater_checkpoint::decide::match_states;
 use rand::prelude::*;
 use std::collections::BTreeSet;
 

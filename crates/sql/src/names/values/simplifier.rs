@@ -21,7 +21,7 @@ use highwater_core::error::ErrorKind;
 use highwater_functions::numeric::decimals::within_precision;
 use highwater_functions::temporal::times;
 use highwater_functions::{Rowwise, check_constants};
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::{Tree, rewrite_expressions, rewrite_plan};
 use highwater_plan::type_name;
 use std::sync::{Arc, LazyLock};
 
@@ -68,7 +68,7 @@ pub(crate) fn changed(
         LogicalPlan::TableScan(scan) => Arc::clone(&scan.projected_schema),
         _ => Arc::new(merge_schema(&node.inputs())),
     };
-    node.map_expressions(|expr| {
+    rewrite_expressions(node, |expr| {
         let name = names.save(&expr);
         let changed = change(expr, &schema)?;
         Ok(if changed.transformed { changed.update_data(|expr| name.restore(expr)) } else { changed })

@@ -32,7 +32,7 @@ use datafusion_optimizer::{OptimizerContext, OptimizerRule};
 use domain::{Domain, Names};
 use forms::Usage;
 use highwater_functions::volatile::{calls_external, has_part, has_random_values};
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::{Tree, rewrite_expressions, rewrite_plan};
 use outer_columns::is_lateral;
 use push_down::{copies_of_rows, named_as, push_down};
 use std::sync::Arc;
@@ -83,7 +83,7 @@ fn rewrite_all(plan: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
             rewrite_lateral(join, names).map(Transformed::yes)
         }
         _ if node.inputs().len() == 1 && node.expressions().iter().any(has_subquery) => {
-            rewrite_expressions(node, names).map(Transformed::yes)
+            rewrite_subqueries(node, names).map(Transformed::yes)
         }
         _ => Ok(Transformed::no(node)),
     });
@@ -113,7 +113,7 @@ fn without_domain(query: &Subquery, usage: Usage, names: &Names) -> Result<Optio
 }
 
 /// Rewrites the subqueries in the expressions of `node`.
-fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
+fn rewrite_subqueries(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
     let outer = barrier::with_barrier(rows_for_subqueries(&node)?)?;
     let role = Role::in_node(&node);
     let mut has_domain = false;
@@ -134,7 +134,7 @@ fn rewrite_expressions(node: LogicalPlan, names: &Names) -> Result<LogicalPlan> 
         Ok(expr)
     };
     let preserver = NamePreserver::new(&node);
-    let rewritten = node.map_expressions(|expr| {
+    let rewritten = rewrite_expressions(node, |expr| {
         let name = preserver.save(&expr);
         Ok(map_subqueries(expr, role, &mut rewrite)?.update_data(|expr| name.restore(expr)))
     })?;

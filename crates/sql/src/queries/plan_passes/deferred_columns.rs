@@ -15,7 +15,7 @@ use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Extension, Filter, Join, LogicalPlan, Projection, SubqueryAlias, Union};
 use datafusion_expr::utils::split_conjunction;
 use datafusion_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable, UserDefinedLogicalNodeCore, lit};
-use highwater_plan::expr::tree::Tree;
+use highwater_plan::expr::tree::{Tree, rewrite_expressions};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -107,7 +107,7 @@ impl Deferred {
                 return Ok(Transformed::no(part));
             };
             let query = subquery.subquery.as_ref().clone().transform_up(|node| match node {
-                LogicalPlan::Filter(_) => node.map_expressions(|condition| condition.transform_up(substitute)),
+                LogicalPlan::Filter(_) => rewrite_expressions(node, |condition| condition.transform_up(substitute)),
                 other => Ok(Transformed::no(other)),
             })?;
             if query.transformed {

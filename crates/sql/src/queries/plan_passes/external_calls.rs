@@ -13,7 +13,7 @@ use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{BinaryExpr, Expr, Operator, when};
 use highwater_core::error::Error;
 use highwater_functions::volatile::{calls_external, has_external_call, is_external_call};
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::{Tree, rewrite_expressions, rewrite_plan};
 use std::sync::Arc;
 
 /// Rewrites all filters, projections and aggregates of `plan` that have such calls.
@@ -49,7 +49,7 @@ fn refuse_copies(plan: &LogicalPlan) -> Result<()> {
 fn lifted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let (names, mut calls) = (NamePreserver::new(&node), Calls::named("result"));
     let is_filter = matches!(node, LogicalPlan::Filter(_));
-    let node = node.map_expressions(|expr| {
+    let node = rewrite_expressions(node, |expr| {
         if !has_external_call(&expr) {
             return Ok(Transformed::no(expr));
         }

@@ -19,7 +19,7 @@ use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Union};
 use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{Expr, cast};
 use highwater_pgtext::Zone;
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::{Tree, rewrite_expressions, rewrite_plan};
 use number_types::NumberType;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(super) fn map_roots(node: LogicalPlan, change: Change) -> Result<Transformed
         let changed = change(expr, &schema)?;
         Ok(if changed.transformed { changed.update_data(|expr| name.restore(expr)) } else { changed })
     };
-    node.map_expressions(|expr| if has_keys(&expr) { expr.map_children(&mut root) } else { root(expr) })
+    rewrite_expressions(node, |expr| if has_keys(&expr) { expr.map_children(&mut root) } else { root(expr) })
 }
 
 /// True for a grouping set, and for a call of `grouping`, whose arguments must stay equal to its keys.

@@ -12,7 +12,7 @@ use datafusion_expr::Expr;
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{LogicalPlan, Unnest};
 use highwater_functions::volatile::{calls_random, is_volatile_call};
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::{Tree, rewrite_expressions, rewrite_plan};
 use std::sync::Arc;
 
 /// Rewrites all filters and projections of `plan` that have such calls.
@@ -69,7 +69,7 @@ fn lifted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         calls.push(part.alias(&name));
         Ok(Transformed::yes(Expr::Column(Column::from_name(name))))
     };
-    let node = node.map_expressions(|expr| match expr.exists(|part| Ok(is_volatile_call(part)))? {
+    let node = rewrite_expressions(node, |expr| match expr.exists(|part| Ok(is_volatile_call(part)))? {
         true => {
             let name = names.save(&expr);
             Ok(expr.transform_down(&mut lift)?.update_data(|expr| name.restore(expr)))

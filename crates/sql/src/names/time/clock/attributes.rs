@@ -11,7 +11,7 @@ use datafusion_expr::expr::Sort;
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Join, LogicalPlan};
 use datafusion_expr::utils::split_conjunction;
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::{Tree, rewrite_expressions, rewrite_plan};
 
 /// `plan` with [`Origin::Attribute`] for these calls.
 pub(super) fn mark_time_attributes(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -32,7 +32,7 @@ pub(super) fn mark_time_attributes(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         LogicalPlan::Window(_) | LogicalPlan::Aggregate(_) => {
             let names = NamePreserver::new(&node);
-            node.map_expressions(|expr| {
+            rewrite_expressions(node, |expr| {
                 let name = names.save(&expr);
                 Ok(expr.transform_up(with_marked_order)?.update_data(|expr| name.restore(expr)))
             })
@@ -63,7 +63,9 @@ fn mark_order(order: &mut [Sort]) -> bool {
 
 fn with_marked_bounds(node: LogicalPlan, bounds: &[Expr]) -> Result<Transformed<LogicalPlan>> {
     let is_meant = |part: &Expr| has_written_call(part) && bounds.contains(part);
-    node.map_expressions(|expr| map_conjuncts(expr, is_meant, |bound| with_written_calls_replaced(bound, &attribute())))
+    rewrite_expressions(node, |expr| {
+        map_conjuncts(expr, is_meant, |bound| with_written_calls_replaced(bound, &attribute()))
+    })
 }
 
 /// The conditions of `join`, and of the WHERE `above` it, that compare the processing time of a joined table with the clock or with

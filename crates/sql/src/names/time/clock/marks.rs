@@ -17,7 +17,7 @@ use datafusion_expr::utils::{conjunction, merge_schema, split_conjunction};
 use datafusion_expr::{Expr, ident, lit, when};
 use highwater_functions::volatile::{has_expression, has_part};
 use highwater_plan::expr::Comparison;
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::tree::{Tree, rewrite_expressions, rewrite_plan};
 use std::sync::Arc;
 
 /// As [`mark_temporal_filters`], for all comparisons in `plan` that can follow the clock. Those that can be filters become filters,
@@ -61,7 +61,7 @@ fn rewrite_parts(
         return Ok(Transformed::no(node));
     }
     let names = NamePreserver::new(&node);
-    node.map_expressions(|expr| {
+    rewrite_expressions(node, |expr| {
         if !calls_now(&expr) || matches!(expr, Expr::GroupingSet(_)) {
             return Ok(Transformed::no(expr));
         }

@@ -7,7 +7,7 @@ use datafusion_common::{Column, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Join, LogicalPlan, Subquery};
-use highwater_plan::expr::tree::Tree;
+use highwater_plan::expr::tree::{Tree, rewrite_expressions};
 use std::sync::Arc;
 
 /// Outer columns, each with the outer reference that replaces it.
@@ -105,7 +105,7 @@ pub(super) fn rebind_plan(plan: &LogicalPlan, bindings: &Bindings) -> Result<Log
         return rebind_subquery(lateral, bindings).map(LogicalPlan::Subquery);
     }
     let names = NamePreserver::new(plan);
-    let rebound = plan.clone().map_expressions(|expr| {
+    let rebound = rewrite_expressions(plan.clone(), |expr| {
         let name = names.save(&expr);
         Ok(Transformed::yes(name.restore(rebind(expr, plan, bindings)?)))
     })?;

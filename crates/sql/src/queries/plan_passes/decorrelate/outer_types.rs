@@ -13,7 +13,7 @@ use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result};
 use datafusion_expr::logical_plan::{Join, LogicalPlan};
 use datafusion_expr::{Expr, ExprSchemable};
-use highwater_plan::expr::tree::Tree;
+use highwater_plan::expr::tree::{Tree, rewrite_expressions};
 use std::sync::Arc;
 
 /// Retypes the references in `plan`, from the outermost query inwards.
@@ -36,7 +36,7 @@ pub(crate) fn retype_outer_references(plan: LogicalPlan, options: &ConfigOptions
         query.subquery = Arc::new(retype(LogicalPlan::clone(&query.subquery))?);
         Ok(Transformed::yes(part))
     };
-    Ok(plan.clone().map_expressions(|expr| expr.transform_up(&in_subquery))?.data)
+    Ok(rewrite_expressions(plan.clone(), |expr| expr.transform_up(&in_subquery))?.data)
 }
 
 /// References to the columns of `inputs` that `query` reads, with their types after coercion.
