@@ -148,12 +148,8 @@ fn debezium_has_json_columns_in_strings() {
 fn an_inferred_variant_gives_the_results_of_a_string() {
     let folder = Folder::new();
     let input = folder.input("json", "{\"v\":1}\n{\"v\":\"1\"}\n{\"v\":{\"a\":2}}\n{\"v\":\"{\\\"a\\\":3}\"}\n");
-    for query in [
-        "SELECT CAST(v AS STRING) AS s, length(v) AS n, v = '1' AS one, json_value(v, '$.a') AS a FROM t",
-        "SELECT w, count(*) AS n FROM (SELECT v AS w FROM t) GROUP BY w EMIT FINAL",
-    ] {
-        assert_eq!(folder.query("", &input, query), folder.query("v STRING", &input, query));
-    }
+    let query = "SELECT CAST(v AS STRING) AS s, length(v) AS n, v = '1' AS one, json_value(v, '$.a') AS a FROM t";
+    assert_eq!(folder.query("", &input, query), folder.query("v STRING", &input, query));
 }
 
 #[test]

@@ -232,7 +232,7 @@ fn each_old_behaviour_names_a_test_that_exists() {
     let mut paths = Vec::new();
     sources(&root.join("tests"), &mut paths);
     let tests: String = paths.iter().map(read).collect();
-    let golden_files = glob::glob(&format!("{}/tests/suite/sql/golden_plans/*.txt", root.display())).unwrap();
+    let golden_files = glob::glob(&format!("{}/tests/suite/sql/golden_plans/*/*.txt", root.display())).unwrap();
     let golden: String = golden_files.map(|path| format!("\n{}", read(&path.unwrap()))).collect();
 
     let table = read(&root.join("crates/plan/src/legacy/rules.rs"));

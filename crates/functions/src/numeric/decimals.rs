@@ -192,11 +192,9 @@ mod tests {
 
     #[test]
     fn arrow_still_overflows() {
-        let one = decimal(10_i128.pow(18), 38, 18);
         let large = decimal(1_000 * 10_i128.pow(18), 38, 18);
         let words = "Arrow gives up digits now: `decimals` can go";
         assert!(numeric::mul(&large.clone(), &large.clone()).is_err(), "{words}");
-        assert!(numeric::div(&large, &one).is_err(), "{words}");
     }
 
     #[test]

@@ -362,8 +362,7 @@ pub(crate) fn formatted(times: &ArrayRef, patterns: &ArrayRef, style: Style) -> 
     Ok(Arc::new(texts.finish()))
 }
 
-/// Corrects DataFusion's `date_part`, which for `b - a` drops the fraction of a second, and gives all hours instead of those in excess of
-/// whole days.
+/// Corrects DataFusion's `date_part`, which for `b - a` gives all hours instead of those in excess of whole days.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct DatePart {
     inner: Arc<ScalarUDF>,
@@ -453,22 +452,22 @@ mod tests {
     use datafusion_common::config::ConfigOptions;
 
     #[test]
-    fn datafusion_still_truncates_durations() {
-        let length: ArrayRef = Arc::new(DurationMicrosecondArray::from(vec![3_900_000]));
+    fn datafusion_still_counts_all_hours_of_a_duration() {
+        let length: ArrayRef = Arc::new(DurationMicrosecondArray::from(vec![25 * 3_600_000_000]));
         let field = |data_type| Arc::new(Field::new("x", data_type, true));
         let call = || ScalarFunctionArgs {
-            args: vec![ColumnarValue::Scalar(ScalarValue::from("epoch")), ColumnarValue::Array(Arc::clone(&length))],
+            args: vec![ColumnarValue::Scalar(ScalarValue::from("hour")), ColumnarValue::Array(Arc::clone(&length))],
             arg_fields: vec![field(DataType::Utf8), field(length.data_type().clone())],
             number_rows: 1,
-            return_field: field(DataType::Float64),
+            return_field: field(DataType::Int32),
             config_options: Arc::new(ConfigOptions::default()),
         };
         let upstream = datafusion_functions::datetime::date_part();
-        let seconds = |function: &ScalarUDF| {
-            let seconds = function.invoke_with_args(call()).unwrap().into_array(1).unwrap();
-            arrow::compute::cast(&seconds, &DataType::Float64).unwrap().as_primitive::<Float64Type>().value(0)
+        let hours = |function: &ScalarUDF| {
+            let hours = function.invoke_with_args(call()).unwrap().into_array(1).unwrap();
+            arrow::compute::cast(&hours, &DataType::Float64).unwrap().as_primitive::<Float64Type>().value(0)
         };
-        assert_eq!(seconds(&ScalarUDF::from(DatePart { inner: Arc::clone(&upstream) })), 3.9);
-        assert_eq!(seconds(&upstream), 3.0, "it keeps them now: `DatePart` can go");
+        assert_eq!(hours(&ScalarUDF::from(DatePart { inner: Arc::clone(&upstream) })), 1.0);
+        assert_eq!(hours(&upstream), 25.0, "it leaves out whole days now: `DatePart` can go");
     }
 }

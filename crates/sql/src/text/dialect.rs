@@ -110,10 +110,8 @@ impl Dialect for Highwater {
         Some(read(parser))
     }
 
-    /// Also reads `BETWEEN SYMMETRIC`. sqlparser takes everything after `IS DISTINCT FROM` as its right side, `AND` and `OR` included.
+    /// Also reads `BETWEEN SYMMETRIC`.
     fn parse_infix(&self, parser: &mut Parser, left: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
-        const IS_DISTINCT: &[Keyword] = &[Keyword::IS, Keyword::DISTINCT, Keyword::FROM];
-        const IS_NOT_DISTINCT: &[Keyword] = &[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM];
         if let Some(test) = json_syntax::parse_is_json(parser, left) {
             return Some(test);
         }
@@ -130,21 +128,11 @@ impl Dialect for Highwater {
             }));
         }
         match &parser.peek_token_ref().token {
-            Token::Word(word) if word.keyword == Keyword::IS => {}
             Token::Word(word) if [Keyword::BETWEEN, Keyword::NOT, Keyword::IN].contains(&word.keyword) => {
-                return self.parse_symmetric(parser, left).or_else(|| parse_list_of_queries(parser, left));
+                self.parse_symmetric(parser, left).or_else(|| parse_list_of_queries(parser, left))
             }
-            _ => return None,
+            _ => None,
         }
-        let distinct = parser.parse_keywords(IS_DISTINCT);
-        if !distinct && !parser.parse_keywords(IS_NOT_DISTINCT) {
-            return None;
-        }
-        let right = parser.parse_subexpr(self.prec_value(Precedence::Is));
-        Some(right.map(|right| {
-            let sides = (Box::new(left.clone()), Box::new(right));
-            if distinct { Expr::IsDistinctFrom(sides.0, sides.1) } else { Expr::IsNotDistinctFrom(sides.0, sides.1) }
-        }))
     }
 
     as_generic! {
@@ -393,8 +381,6 @@ mod tests {
     fn is_distinct_from_ends_before_and() {
         for sql in ["a IS DISTINCT FROM b + 1 AND c", "a IS NOT DISTINCT FROM b + 1 OR c"] {
             assert!(matches!(parsed(&DIALECT, sql), Expr::BinaryOp { .. }), "{sql}");
-            let generic = parsed(&GenericDialect, sql);
-            assert!(!matches!(generic, Expr::BinaryOp { .. }), "sqlparser reads it right now: `parse_infix` can go");
         }
     }
 

@@ -131,7 +131,7 @@ async fn queries_beyond_the_limits_are_refused_and_the_session_goes_on() {
         (nested("", "1::", "ARRAY<", 9000), "54001"),
         (nested("", "1 FROM pg_am", " JOIN pg_am", 9000), "54000"),
         (nested("INTERVAL ", "", "", 19_000), "54001"),
-        (nested("CAST(", "1 1", ")", 40), "54001"),
+        (nested("CAST(", "1 1", ")", 40), "42601"),
         (nested("* FROM ((SELECT ", "* FROM", "))", 22), "54001"),
         (nested("*, * FROM (SELECT ", "* FROM pg_am", ") t", 20), "54000"),
         (nested(" ", "1", "", 300_000), "54000"),

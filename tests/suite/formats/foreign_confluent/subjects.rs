@@ -80,7 +80,7 @@ fn an_empty_topic_and_one_with_several_types_of_records_get_all_their_columns() 
 }
 
 #[test]
-fn a_json_schema_gives_types_and_columns_unless_a_declared_target_has_no_room_for_them() {
+fn a_json_schema_gives_types_and_columns() {
     let properties = r##"{"type": "object", "properties": {"price": {"$ref": "#/$defs/n"}, "coupon": {"type": ["null", "string"]}},
         "$defs": {"n": {"type": "number"}}}"##;
     let cluster = cluster(
@@ -93,7 +93,7 @@ fn a_json_schema_gives_types_and_columns_unless_a_declared_target_has_no_room_fo
     let copy = format!(
         "CREATE TABLE t {definition}; CREATE TABLE out (n BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM t;"
     );
-    assert_eq!(run(&copy), "10");
+    assert!(run(&copy).contains("the query gives 2 columns, but 1 of 'out' are written"));
 }
 
 #[test]
