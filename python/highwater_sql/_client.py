@@ -89,7 +89,7 @@ class Client:
 
     def _start(self, command: str, *arguments: str) -> subprocess.Popen[bytes]:
         pipe = subprocess.PIPE
-        line = [program(), *command.split(), *self._server, *arguments]
+        line = [str(program()), *command.split(), *self._server, *arguments]
         return subprocess.Popen(line, stdin=pipe, stdout=pipe, stderr=pipe, env=os.environ | self._environment)
 
     def _run(self, *arguments: str, text: str = "") -> bytes:

@@ -232,7 +232,10 @@ def test_the_same_files_are_ignored_as_by_git(project, monkeypatch):
     client = serve(project, monkeypatch)
     names = ["a.bin", "keep.bin", "top", "build", "#x", "n1", "nx", "z.tmp", "{a,b}", "a", "{{c}}"]
     write(project.folder, {f"job/{folder}{name}": "" for folder in ["", "d/", "d/e/", "g/build/", "h/", "h/i/"] for name in names})
-    rules = {".gitignore": "*.bin\njob/**/e/nx", "job/.gitignore": "# c\n!keep.bin\n/top\nbuild/\n\\#x\nn[^x] \nh/**\n!h/top\n{a,b}\n{{c}}\n!{a.bin,top}"}
+    rules = {
+        ".gitignore": "*.bin\njob/**/e/nx",
+        "job/.gitignore": "# c\n!keep.bin\n/top\nbuild/\n\\#x\nn[^x] \nh/**\n!h/top\n{a,b}\n{{c}}\n!{a.bin,top}",
+    }
     write(project.folder, {"job/p.sql": IDLE, "job/f.py": "", "job/d/.gitignore": "**.tmp\r\n!/a.bin", **rules})
     clean = {"PATH": os.environ["PATH"]}
     subprocess.run(["git", "init", "-q"], env=clean, check=True)

@@ -15,6 +15,7 @@ mod grouping_sets;
 mod guarded_lists;
 mod guarded_subqueries;
 mod guards;
+mod in_subqueries;
 pub(crate) mod inferred_types;
 mod join_keys;
 pub(super) mod json_keys;

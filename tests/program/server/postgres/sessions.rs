@@ -132,7 +132,7 @@ async fn queries_beyond_the_limits_are_refused_and_the_session_goes_on() {
         (nested("", "1 FROM pg_am", " JOIN pg_am", 9000), "54000"),
         (nested("INTERVAL ", "", "", 19_000), "54001"),
         (nested("CAST(", "1 1", ")", 40), "42601"),
-        (nested("* FROM ((SELECT ", "* FROM", "))", 22), "54001"),
+        (nested("* FROM ((SELECT ", "* FROM", "))", 22), "42601"),
         (nested("*, * FROM (SELECT ", "* FROM pg_am", ") t", 20), "54000"),
         (nested(" ", "1", "", 300_000), "54000"),
         (nested("", "generate_series(1, 9223372036854775807)", "", 0), "54000"),

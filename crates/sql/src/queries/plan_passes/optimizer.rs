@@ -2,6 +2,7 @@
 
 use super::dependencies::{CorrectDependencies, ReplaceDistinct};
 use super::guards::{GuardedPushDown, GuardedSharing};
+use super::in_subqueries::SubqueriesToJoins;
 use super::join_keys::{ExtractEqualities, ReorderJoins};
 use super::opaque_calls::ReduceJoins;
 use crate::queries::legacy::optimizer::with_old_rules;
@@ -23,10 +24,13 @@ type RuleList = Vec<Arc<dyn OptimizerRule + Send + Sync>>;
 /// they have the forms that it knows.
 pub(crate) fn coerce_types(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
     plan.check_invariants(InvariantLevel::Always)?;
+    // With a zone, the analyser would convert a TIMESTAMP that it compares with an instant. Our own passes do that.
+    let mut options = options.clone();
+    options.execution.time_zone = None;
     Analyzer::new()
         .rules
         .iter()
-        .try_fold(plan, |plan, rule| rule.analyze(plan, options).map_err(|error| error.context(rule.name())))
+        .try_fold(plan, |plan, rule| rule.analyze(plan, &options).map_err(|error| error.context(rule.name())))
 }
 
 /// Runs [`rules`] until the plan stops changing. `is_volatile` says that `plan` calls a volatile function.
@@ -118,7 +122,7 @@ fn rules() -> RuleList {
         Arc::new(ReplaceDistinct),
         Arc::new(CorrectDependencies),
         Arc::new(ReduceJoins),
-        Arc::new(o::decorrelate_predicate_subquery::DecorrelatePredicateSubquery::new()),
+        Arc::new(SubqueriesToJoins),
         Arc::new(o::scalar_subquery_to_join::ScalarSubqueryToJoin::new()),
         Arc::new(o::decorrelate_lateral_join::DecorrelateLateralJoin::new()),
         Arc::new(ExtractEqualities),
