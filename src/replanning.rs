@@ -4,6 +4,7 @@ use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::schemas::read_known_tables;
 use highwater_checkpoint::store::Store;
+use highwater_checkpoint::worked::VersionDigest;
 use highwater_connector::catalog::KnownTable;
 use highwater_connector::{Context, Sink, SinkInput, Source, Split, SplitStart, Table};
 use highwater_core::error::{Error, Result};
@@ -21,6 +22,8 @@ pub(crate) struct Planner<'a> {
     pub settings: Settings,
     /// The definition, if it is in SQL.
     pub sql: Option<Text<'a>>,
+    /// Computes the digest of all that the author has written, if that is in files.
+    pub version: &'a dyn Fn() -> Option<VersionDigest>,
     connectors: &'a dyn Connectors,
     front_end: FrontEnd<'a>,
     /// See [`Choices::known_tables`] and [`Choices::released_tables`]. They hold for all choices that are tried.
@@ -36,7 +39,15 @@ impl<'a> Planner<'a> {
         front_end: impl Fn(&Choices, &dyn Connectors) -> Result<Plan> + 'a,
     ) -> Self {
         let front_end = Box::new(front_end);
-        Planner { settings, sql: None, connectors, front_end, stored: RefCell::default(), original: RefCell::default() }
+        Planner {
+            settings,
+            sql: None,
+            version: &|| None,
+            connectors,
+            front_end,
+            stored: RefCell::default(),
+            original: RefCell::default(),
+        }
     }
 
     pub fn of_sql(text: Text<'a>, overrides: &'a [(String, String)], connectors: &'a dyn Connectors) -> Result<Self> {

@@ -134,13 +134,16 @@ fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
     };
     let checkpoint = store.and_then(|store| {
         let checkpoint = if reprocesses { None } else { checkpoint_to_restore(&store, from)? };
-        planner.learn(&store, checkpoint.as_ref()).map(|()| checkpoint)
+        planner.learn(&store, checkpoint.as_ref())?;
+        let Some(checkpoint) = checkpoint else { return Ok(None) };
+        let is_unedited = *from == StartFrom::Latest && legacy::is_unedited(planner, &store, &checkpoint)?;
+        Ok(Some((checkpoint, is_unedited)))
     });
     let error = match checkpoint {
-        Ok(Some(checkpoint)) if purpose == Purpose::Recompute => {
-            return replan_for_recomputing(planner, resume(planner, &checkpoint)?);
+        Ok(Some((checkpoint, is_unedited))) => {
+            let plan = resume(planner, &checkpoint, is_unedited)?;
+            return if purpose == Purpose::Recompute { replan_for_recomputing(planner, plan) } else { Ok(plan) };
         }
-        Ok(Some(checkpoint)) => return resume(planner, &checkpoint),
         Ok(None) => return fresh(),
         Err(error) => error.within(format!("checkpoint store {}/{name}", location.trim_end_matches('/'))),
     };
@@ -156,11 +159,16 @@ fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
     Ok(plan)
 }
 
-fn resume(planner: &Planner, checkpoint: &Manifest) -> Result<Plan> {
+fn resume(planner: &Planner, checkpoint: &Manifest, is_unedited: bool) -> Result<Plan> {
     let stored = legacy::stored_choices(checkpoint);
     let plan = match &stored.map(|stored| with_fallbacks(planner, checkpoint, &stored)).transpose()? {
         Some(choices) => match planner.plan(choices) {
             Ok(plan) if checkpoint.is_of_plan(&plan) => plan,
+            // A mirror's plan also changes with its tables.
+            Ok(plan) if is_unedited && plan.mirrors.is_empty() && checkpoint.has_structure_of(&plan) => {
+                let earlier_fingerprint = Some(checkpoint.fingerprint.clone());
+                return Ok(legacy::with_warning(Plan { earlier_fingerprint, ..plan }));
+            }
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
             edited => {
                 let edited = prefer_bounded(planner, checkpoint, choices, edited);

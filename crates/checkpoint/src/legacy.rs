@@ -6,6 +6,7 @@
 mod pairing;
 mod structure;
 mod translate;
+mod unedited;
 
 pub use structure::read_tables;
 pub use translate::{may_be_unlisted, translate};

@@ -379,7 +379,8 @@ impl Manifest {
         if is_comparable_fingerprint(&self.fingerprint) {
             return self.fingerprint == plan.stored_fingerprint();
         }
-        !self.fingerprint.is_empty() && self.has_descriptors && self.has_queries_of(plan)
+        plan.earlier_fingerprint.as_ref() == Some(&self.fingerprint)
+            || (!self.fingerprint.is_empty() && self.has_descriptors && self.has_queries_of(plan))
     }
 
     /// Marks the staged records as published, as they are after a graceful stop. The exceptions are the sinks whose backlog was

@@ -143,6 +143,8 @@ pub struct Plan {
     pub view_planner: Option<&'static dyn ViewPlanner>,
     /// If it resumes a checkpoint without descriptors: the plan by the rules that wrote that checkpoint, which describes its states.
     pub original: Option<Arc<Plan>>,
+    /// The fingerprint that an earlier release gave the very same definition, if its checkpoints have other digests.
+    pub earlier_fingerprint: Option<String>,
 }
 
 /// Settings of a pipeline, as `SET` and `--set` change them.

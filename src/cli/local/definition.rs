@@ -10,6 +10,7 @@ use highwater_builtin::extensions::Extensions;
 use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::unnamed;
+use highwater_checkpoint::worked::VersionDigest;
 use highwater_core::error::{Error, Result};
 use highwater_core::text;
 use highwater_functions::python::preload;
@@ -100,6 +101,25 @@ impl Definition {
         definition
     }
 
+    /// The digest of the definition as it is now. None if it cannot be read, or only once, like a pipe.
+    pub fn digest(&self) -> Option<VersionDigest> {
+        self.parts().map(|parts| VersionDigest::of(parts.iter().map(Vec::as_slice)))
+    }
+
+    /// Its text, its overridden settings and its files.
+    pub fn parts(&self) -> Option<Vec<Vec<u8>>> {
+        if self.file == Path::new("-") || !self.file.is_file() {
+            return None;
+        }
+        let name = self.file.display().to_string();
+        let content = read_definition(&self.file).ok()?;
+        let text = sql::Text { name: &name, sql: &content };
+        let files = if graph::is_graph(&name) { graph::files_of(text) } else { sql::files_of(text) };
+        let settings = self.set.iter().flat_map(|(key, value)| [key.as_bytes(), value.as_bytes()]);
+        let parts = [content.as_bytes()].into_iter().chain(settings).chain(files.found.0.values().map(Vec::as_slice));
+        Some(parts.map(<[u8]>::to_vec).collect())
+    }
+
     /// Reads the settings of the definition, without planning it.
     pub fn settings(&self, connectors: &dyn Connectors) -> Result<Settings> {
         let name = self.file.display().to_string();
@@ -155,11 +175,13 @@ impl Definition {
         let name = self.file.display().to_string();
         let text = read_definition(&self.file)?;
         let text = sql::Text { name: &name, sql: &text };
-        let (planner, named) = if graph::is_graph(&name) {
+        let version = || self.digest();
+        let (mut planner, named) = if graph::is_graph(&name) {
             (Planner::of_graph(text, &self.set, connectors)?, graph::is_named(text))
         } else {
             (Planner::of_sql(text, &self.set, connectors)?, sql::is_named(text))
         };
+        planner.version = &version;
         let plan = plan(&planner)?;
         let named = named || self.set.iter().any(|(setting, _)| sql::names_pipeline(setting));
         Ok(Planned { plan, origin: self.origin(named) })

@@ -176,7 +176,7 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let assignment = Assignment::from_env()?;
     let signals = Signals::listen(assignment.is_some(), &clock)?;
-    let version = version::digest(&arguments.definition);
+    let version = arguments.definition.digest();
     let connectors = &printing::Printing { connectors, format: arguments.format };
     let result = run_version(&arguments, version.clone(), assignment, signals, connectors, extensions, clock);
     if let Some(version) = version.filter(|_| result.as_ref().is_err_and(Error::is_external)) {

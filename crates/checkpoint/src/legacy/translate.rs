@@ -5,6 +5,7 @@
 
 use super::pairing::{are_copies, pair};
 use super::structure::describe;
+use super::unedited::renew_digests;
 use crate::manifest::legacy::Digests;
 use crate::manifest::{Manifest, StoredLineage};
 use crate::matching::match_descriptors;
@@ -18,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 pub fn translate(manifest: &mut Manifest, plan: &Plan) {
     if !manifest.has_descriptors {
         add_descriptors(manifest, plan);
+    } else if plan.earlier_fingerprint.as_ref() == Some(&manifest.fingerprint) && manifest.has_structure_of(plan) {
+        renew_digests(manifest, plan);
     }
     if manifest.is_of_plan(plan) {
         manifest.fingerprint = plan.stored_fingerprint();
@@ -65,7 +68,7 @@ fn describe_states(manifest: &mut Manifest, plan: &Plan, predates_lineages: bool
 }
 
 /// The name of the state that each step restores, by the name of the step.
-fn states_by_step(manifest: &Manifest) -> HashMap<String, String> {
+pub(super) fn states_by_step(manifest: &Manifest) -> HashMap<String, String> {
     manifest.steps.iter().filter_map(|state| Some((state.successor.clone()?, state.name.clone()))).collect()
 }
 
@@ -104,7 +107,7 @@ fn translate_lineages(manifest: &mut Manifest, plan: &Plan) {
 
 /// The rows that were left out count for the step of their name, or for the first if an earlier edit has renamed it. A wrong step
 /// cannot change a result: the counts only refuse later edits.
-fn translate_failing_rows(manifest: &mut Manifest, plan: &Plan) {
+pub(super) fn translate_failing_rows(manifest: &mut Manifest, plan: &Plan) {
     let steps = plan.steps_leaving_out_changes();
     for rows in manifest.failing_rows.left_out.values_mut() {
         let has_name = |step: &&LeavingOut| plan.steps[step.step].name == rows.step;

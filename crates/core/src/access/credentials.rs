@@ -122,9 +122,9 @@ fn read_small_file(file: &Path) -> Option<String> {
     is_small.then(|| read_text(file))?
 }
 
-/// Invalid bytes elsewhere in `file` must not hide a key or a token.
+/// Neither invalid bytes elsewhere in `file` nor the zeros of UTF-16 without a mark may hide a key or a token.
 fn read_text(file: &Path) -> Option<String> {
-    Some(decode_lossy(&std::fs::read(file).ok()?).into_owned())
+    Some(decode_lossy(&std::fs::read(file).ok()?).replace('\0', ""))
 }
 
 /// True if `text` has the private key of one of `certificates`.

@@ -40,7 +40,12 @@ pub(super) fn agree(
     let definition = definition.with_store(plan.settings.checkpoint_store.as_deref().unwrap_or_default());
     let replanned = definition.plan_with(&Choices { join_orders, columns, known_tables, ..plan.choices }, connectors);
     let agreed = replanned
-        .map(|replanned| Plan { settings: plan.settings, original: plan.original, ..replanned })
+        .map(|replanned| Plan {
+            settings: plan.settings,
+            original: plan.original,
+            earlier_fingerprint: plan.earlier_fingerprint,
+            ..replanned
+        })
         .and_then(|plan| {
             if plan.fingerprint() == fingerprint {
                 return Ok(plan);

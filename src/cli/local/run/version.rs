@@ -4,7 +4,7 @@
 
 use super::POLL_INTERVAL;
 use super::stale_secrets::RefusalTimer;
-use crate::cli::local::definition::{Definition, Planned, read_definition};
+use crate::cli::local::definition::{Definition, Planned};
 use crate::resume::Purpose;
 use highwater_checkpoint::probation;
 use highwater_checkpoint::store::Store;
@@ -15,35 +15,14 @@ use highwater_plan::Connectors;
 use highwater_runtime::StartFrom;
 use highwater_runtime::process::control::RunControl;
 use highwater_server::restarts::BACKOFF;
-use highwater_sql::{self as sql, graph};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// The digest of `definition` as it is now. None if it cannot be read, or only once, like a pipe.
-pub fn digest(definition: &Definition) -> Option<VersionDigest> {
-    parts(definition).map(|parts| VersionDigest::of(parts.iter().map(Vec::as_slice)))
-}
-
 /// The limit for the retries of `definition`.
 pub fn refusal_timer(definition: &Definition) -> RefusalTimer {
-    RefusalTimer::new(&parts(definition).unwrap_or_default())
-}
-
-/// The text of `definition`, its overridden settings and its files.
-fn parts(definition: &Definition) -> Option<Vec<Vec<u8>>> {
-    if definition.file == Path::new("-") || !definition.file.is_file() {
-        return None;
-    }
-    let name = definition.file.display().to_string();
-    let content = read_definition(&definition.file).ok()?;
-    let text = sql::Text { name: &name, sql: &content };
-    let files = if graph::is_graph(&name) { graph::files_of(text) } else { sql::files_of(text) };
-    let settings = definition.set.iter().flat_map(|(key, value)| [key.as_bytes(), value.as_bytes()]);
-    let parts = [content.as_bytes()].into_iter().chain(settings).chain(files.found.0.values().map(Vec::as_slice));
-    Some(parts.map(<[u8]>::to_vec).collect())
+    RefusalTimer::new(&definition.parts().unwrap_or_default())
 }
 
 /// Plans `definition` for a supervisor, which nothing restarts. If the version has worked, it waits for the external systems that planning
@@ -72,7 +51,7 @@ pub fn plan_with_retries(definition: &Definition, from: &StartFrom, connectors: 
 }
 
 fn has_worked(definition: &Definition, connectors: &dyn Connectors) -> Result<bool> {
-    let Some(version) = digest(definition) else { return Ok(false) };
+    let Some(version) = definition.digest() else { return Ok(false) };
     let resumed = definition.with_existing_default_store(connectors)?;
     let settings = resumed.as_ref().unwrap_or(definition).settings(connectors)?;
     let Some(location) = &settings.checkpoint_store else { return Ok(false) };
