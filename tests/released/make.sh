@@ -82,6 +82,14 @@ make_whole() {
   pack "whole/$1" out
 }
 
+# unedited.tar.gz is stopped, and so has the record that its definition has worked.
+if [ "$*" = unedited ]; then
+  enter "$released/unedited.sql"
+  stopped_at row.100
+  pack unedited .
+  exit
+fi
+
 names=("$@")
 [ $# -gt 0 ] || mapfile -t names < <(basename -s .sql "$released"/pipelines/*.sql)
 for name in "${names[@]}"; do

@@ -127,6 +127,29 @@ fn the_first_stores_with_sorted_runs_open_whole() {
 }
 
 #[test]
+fn expressions_that_datafusion_simplifies_differently_are_no_edit() {
+    let archive = releases().join("8aa5da4/unedited.tar.gz");
+    let run = |folder: &Path| {
+        let arguments = ["run", "p.sql", "--no-progress", "--no-restart", "--log", "warn"];
+        let output = Command::new(program()).args(arguments).current_dir(folder).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    let resumed = unpack(&archive);
+    assert_eq!(run(resumed.path()), (true, String::new()));
+
+    let definition = read(&resumed.path().join("p.sql"));
+    let fresh = tempfile::tempdir().unwrap();
+    std::fs::write(fresh.path().join("p.sql"), &definition).unwrap();
+    assert_eq!(run(fresh.path()), (true, String::new()));
+    assert_same_rows(&written_rows(&resumed.path().join("out")), &written_rows(&fresh.path().join("out")), "resumed");
+
+    // A real edit that keeps the structure is still noticed.
+    let edited = unpack(&archive);
+    std::fs::write(edited.path().join("p.sql"), definition.replace("v > 3", "v > 4")).unwrap();
+    assert_ne!(run(edited.path()), (true, String::new()));
+}
+
+#[test]
 fn check_names_the_queries_with_old_rules_until_they_are_reprocessed() {
     let folder = unpack(&releases().join("f470350/stores/revised.tar.gz"));
     let messages = |arguments: &[&str]| {
