@@ -9,11 +9,24 @@ mod translate;
 mod unedited;
 
 pub use structure::read_tables;
-pub use translate::{may_be_unlisted, translate};
+pub use translate::may_be_unlisted;
 
 use crate::manifest::{Manifest, StepState};
 use highwater_plan::state::{Fit, StateDescriptor};
 use highwater_plan::{Plan, StepId};
+
+/// Gives `manifest` descriptors and canonical lineages unless it has them, and the fingerprint of `plan` if it is of that plan. The
+/// result is valid only for `plan`.
+pub fn translate(manifest: &mut Manifest, plan: &Plan) {
+    if !manifest.has_descriptors {
+        translate::add_descriptors(manifest, plan);
+    } else if plan.earlier_fingerprint.as_ref() == Some(&manifest.fingerprint) && manifest.has_structure_of(plan) {
+        unedited::renew_digests(manifest, plan);
+    }
+    if manifest.is_of_plan(plan) {
+        manifest.fingerprint = plan.stored_fingerprint();
+    }
+}
 
 impl Manifest {
     /// True if 0.1.0 or 0.2.0 has written it. Any lineages that it has are then only assumed.

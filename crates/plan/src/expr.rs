@@ -439,7 +439,9 @@ pub fn from_datafusion(error: DataFusionError) -> Error {
             inner.downcast_ref::<Error>().expect("it was asked just now").clone()
         }
         DataFusionError::Internal(_) => Error::internal(text),
-        DataFusionError::ArrowError(..) | DataFusionError::Execution(_) => {
+        // The contexts around it name internal columns and Arrow's types.
+        root @ (DataFusionError::ArrowError(..) | DataFusionError::Execution(_)) => {
+            let text = root.strip_backtrace();
             Error::data(text.trim_start_matches("Arrow error: ").trim_start_matches("Cast error: "))
         }
         _ => Error::invalid(text),

@@ -5,7 +5,6 @@
 
 use super::pairing::{are_copies, pair};
 use super::structure::describe;
-use super::unedited::renew_digests;
 use crate::manifest::legacy::Digests;
 use crate::manifest::{Manifest, StoredLineage};
 use crate::matching::match_descriptors;
@@ -14,20 +13,7 @@ use highwater_plan::state::{Kind, StateDescriptor};
 use highwater_plan::{LeavingOut, Lineage, Plan, SinkStep, Step, StepId, upstream};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Gives `manifest` descriptors and canonical lineages unless it has them, and the fingerprint of `plan` if it is of that plan. The
-/// result is valid only for `plan`.
-pub fn translate(manifest: &mut Manifest, plan: &Plan) {
-    if !manifest.has_descriptors {
-        add_descriptors(manifest, plan);
-    } else if plan.earlier_fingerprint.as_ref() == Some(&manifest.fingerprint) && manifest.has_structure_of(plan) {
-        renew_digests(manifest, plan);
-    }
-    if manifest.is_of_plan(plan) {
-        manifest.fingerprint = plan.stored_fingerprint();
-    }
-}
-
-fn add_descriptors(manifest: &mut Manifest, plan: &Plan) {
+pub(super) fn add_descriptors(manifest: &mut Manifest, plan: &Plan) {
     let original = plan.original.as_deref().unwrap_or(plan);
     let predates_lineages = manifest.lineages.is_empty();
     describe_states(manifest, original, predates_lineages);
