@@ -40,6 +40,8 @@ fn start(config: Config) -> Broker {
 fn client(address: &str, settings: &[(&str, &str)]) -> ClientConfig {
     let mut client = ClientConfig::new();
     client.set("bootstrap.servers", address).set("retry.backoff.ms", "10").set("reconnect.backoff.max.ms", "100");
+    // As in the connector. With its own recovery, librdkafka can lose a request of a transaction and wait for ever.
+    client.set("metadata.recovery.strategy", "none");
     client.extend(settings.iter().map(|(key, value)| (key.to_string(), value.to_string())));
     client
 }
