@@ -62,7 +62,7 @@ mod replanning;
 mod resume;
 pub mod testing;
 
-/// The Arrow whose types are in this API. Its version may rise with a minor release of Highwater.
+/// The `arrow` crate, in the version that this API uses. That version may rise with a minor release of Highwater.
 #[doc(no_inline)]
 pub use arrow;
 

@@ -22,7 +22,7 @@ pub(crate) struct Planner<'a> {
     pub settings: Settings,
     /// The definition, if it is in SQL.
     pub sql: Option<Text<'a>>,
-    /// Computes the digest of all that the author has written, if that is in files.
+    /// Computes the digest of the definition's text, overrides and files. None unless it comes from a file.
     pub version: &'a dyn Fn() -> Option<VersionDigest>,
     connectors: &'a dyn Connectors,
     front_end: FrontEnd<'a>,

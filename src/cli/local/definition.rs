@@ -101,12 +101,12 @@ impl Definition {
         definition
     }
 
-    /// The digest of the definition as it is now. None if it cannot be read, or only once, like a pipe.
+    /// The digest of the definition as it is now. None if it is not a readable file, as with a pipe.
     pub fn digest(&self) -> Option<VersionDigest> {
         self.parts().map(|parts| VersionDigest::of(parts.iter().map(Vec::as_slice)))
     }
 
-    /// Its text, its overridden settings and its files.
+    /// The inputs of the digest: the text, the `--set` overrides and the referenced files.
     pub fn parts(&self) -> Option<Vec<Vec<u8>>> {
         if self.file == Path::new("-") || !self.file.is_file() {
             return None;

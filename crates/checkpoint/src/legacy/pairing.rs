@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 type Evidence = [bool; EVIDENCE_KINDS];
 const EVIDENCE_KINDS: usize = 4;
 
-/// For each state of `manifest` whose step is certain, by its index, that step of `plan`.
+/// Maps the index of each state in `manifest` to the step of `plan` that wrote it. Ambiguous states are left out.
 pub(super) fn pair(
     manifest: &Manifest,
     plan: &Plan,
@@ -59,7 +59,7 @@ pub(super) fn pair(
     let mut pairs = BTreeMap::new();
     while pairing.strength < EVIDENCE_KINDS {
         pairing.strength += 1;
-        while let Some(group) = (0..manifest.steps.len()).find_map(|state| pairing.certain_group(state)) {
+        while let Some(group) = (0..manifest.steps.len()).find_map(|state| pairing.unambiguous_matches(state)) {
             pairing.candidates.retain(|(state, id), _| group.iter().all(|pair| pair.0 != *state && pair.1 != *id));
             pairs.extend(group);
         }
@@ -77,7 +77,7 @@ pub(super) fn are_copies(manifest: &Manifest, one: usize, other: usize) -> bool 
 struct Pairing<'a> {
     manifest: &'a Manifest,
     descriptors: &'a BTreeMap<StepId, StateDescriptor>,
-    /// The pairs of a state and a step that are still possible.
+    /// The remaining candidate matches, as (state index, step), each with its evidence.
     candidates: BTreeMap<(usize, StepId), Evidence>,
     keeps_order: bool,
     /// The number of kinds of evidence that are used. The weaker ones only decide what the order leaves open.
@@ -85,9 +85,11 @@ struct Pairing<'a> {
 }
 
 impl Pairing<'_> {
-    /// The pairs among `state`, its best steps and their best states, if these have no other choice and their order decides. A step
-    /// that is the only choice of just one state goes to that state.
-    fn certain_group(&self, state: usize) -> Option<Vec<(usize, StepId)>> {
+    /// Matches `state` together with the states that compete for the same steps. None if the match is ambiguous.
+    ///
+    /// A state with a single best step gets it if all competing states have an alternative. Otherwise the states and
+    /// steps must rank only each other highest, and are matched in plan order.
+    fn unambiguous_matches(&self, state: usize) -> Option<Vec<(usize, StepId)>> {
         let steps_of = |state: usize| self.best(|pair| (pair.0 == state).then_some(pair.1));
         let states_of = |id: StepId| self.best(|pair| (pair.1 == id).then_some(pair.0));
         let steps = steps_of(state);
@@ -111,7 +113,7 @@ impl Pairing<'_> {
         (is_closed && is_certain).then(|| states.into_iter().zip(steps).collect())
     }
 
-    /// Of the candidates that `select` maps to a partner, the partners with the most evidence, in their order.
+    /// The best-ranked partners, in order. `select` filters the candidate matches, and picks the partner of each.
     fn best(&self, select: impl Fn(&(usize, StepId)) -> Option<usize>) -> Vec<usize> {
         let partners = self.candidates.iter().filter_map(|(pair, all)| Some((select(pair)?, &all[..self.strength])));
         let partners = Vec::from_iter(partners);

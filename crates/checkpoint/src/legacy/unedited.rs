@@ -18,7 +18,7 @@ impl Manifest {
         let joined: BTreeSet<StepId> = joins.flat_map(|id| upstream(&plan.steps, id, |step| &step.inputs)).collect();
 
         let is_same_state = |((id, planned), state): ((&StepId, &StateDescriptor), &StepState)| {
-            // An optimizer moves conditions across joins, so there another digest may really stand for other rows.
+            // Predicate pushdown may have changed which rows a join and its inputs keep, so their row lineage must match.
             has_same_form(planned, &state.descriptor)
                 && (planned.rows == state.descriptor.rows || !joined.contains(id))
                 && self.lineages.get(&state.name).is_some_and(|stored| stored.outputs == outputs[*id])
@@ -41,8 +41,8 @@ fn has_same_form(planned: &StateDescriptor, stored: &StateDescriptor) -> bool {
         && planned.columns.iter().zip(&stored.columns).all(is_same_column)
 }
 
-/// Gives `manifest` the digests of `plan`, whose [structure](Manifest::has_structure_of) it has. An empty digest stays
-/// empty, so what was outdated still is.
+/// Gives `manifest` the digests of `plan`, which must have the same [structure](Manifest::has_structure_of). An empty
+/// digest marks an outdated result, and stays empty.
 pub(super) fn renew_digests(manifest: &mut Manifest, plan: &Plan) {
     for ((id, planned), state) in plan.state_descriptors().into_iter().zip(&mut manifest.steps) {
         state.descriptor = planned;

@@ -51,9 +51,12 @@ pub(super) fn agree(
                 return Ok(plan);
             }
             if !plan.mirrors.is_empty() {
-                return Err(Error::unavailable("process 0 runs another plan, as after a migration during the start"));
+                return Err(Error::unavailable(
+                    "process 0 has a different plan, probably because a mirrored table was altered while the processes started",
+                )
+                .help("start the pipeline again"));
             }
-            Err(Error::new(ErrorKind::Fenced, "process 0 runs another plan")
+            Err(Error::new(ErrorKind::Fenced, "process 0 has a different plan")
                 .help("start all processes from the same file with the same version of highwater"))
         });
     agreed.inspect_err(|error| mesh.peers().send_failure(error))
