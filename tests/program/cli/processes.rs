@@ -296,7 +296,7 @@ fn hosts_that_see_other_sizes_agree_on_the_join_order_but_not_on_another_query()
     let ends = run_beside("grown.sql");
     assert!(ends.iter().all(|(code, ..)| *code == 0) && ends[0].1.contains("4950"), "{ends:?}");
     let ends = run_beside("other.sql");
-    assert!(ends.iter().all(|(code, ..)| *code != 0) && ends[1].2.contains("another plan"), "{ends:?}");
+    assert!(ends.iter().all(|(code, ..)| *code != 0) && ends[1].2.contains("a different plan"), "{ends:?}");
 }
 
 #[test]
