@@ -26,6 +26,7 @@ mod repair_flags;
 mod server;
 mod shell;
 mod signals;
+mod start_flags;
 mod telemetry;
 mod wrapping;
 

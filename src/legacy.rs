@@ -8,7 +8,6 @@ mod narrow;
 
 use crate::replanning::Planner;
 use highwater_checkpoint::manifest::Manifest;
-use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::{Action, Choices, Plan, Revision, Rules, StepId, is_comparable_fingerprint};
 use highwater_sql::table_of_source;
@@ -146,12 +145,9 @@ pub(crate) fn stored_choices(checkpoint: &Manifest) -> Option<Choices> {
     Some(Choices { rules: Rules::default(), queries, ..stored })
 }
 
-/// True if an earlier release has written `checkpoint`, and the last definition that worked in `store` is the very same.
-pub(crate) fn is_unedited(planner: &Planner, store: &Store, checkpoint: &Manifest) -> Result<bool> {
-    if checkpoint.fingerprint.is_empty() || is_comparable_fingerprint(&checkpoint.fingerprint) {
-        return Ok(false);
-    }
-    (planner.version)().map_or(Ok(false), |version| version.has_worked(store))
+/// True if an earlier release has written `checkpoint`.
+pub(crate) fn is_of_earlier_release(checkpoint: &Manifest) -> bool {
+    !checkpoint.fingerprint.is_empty() && !is_comparable_fingerprint(&checkpoint.fingerprint)
 }
 
 /// `plan` without the old rules that a setting gave to queries of `checkpoint` which do not need them.

@@ -93,7 +93,8 @@ impl<'a> Planner<'a> {
         let choices = &Choices { known_tables, released_tables, ..choices.clone() };
         let unbounded =
             Unbounded { connectors: self.connectors, tables: &choices.unbounded, sources: RefCell::default() };
-        let plan = unbounded.with_own_sources((self.front_end)(choices, &unbounded)?);
+        let mut plan = unbounded.with_own_sources((self.front_end)(choices, &unbounded)?);
+        plan.apply_first_names(&choices.first_names);
         Ok(Plan { original: self.original.borrow().clone(), ..plan })
     }
 }

@@ -15,6 +15,7 @@ use highwater_plan::{Choices, Connectors, Plan, Rules};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{Text, graph, table_of_source};
 use highwater_start::fit::Fit;
+use highwater_start::renamed_sources::first_names;
 use std::cell::OnceCell;
 
 /// What a plan is for. This decides whether planning waits for the checkpoint store.
@@ -136,13 +137,18 @@ fn plan_for_checkpoint(planner: &Planner, from: &StartFrom, purpose: Purpose) ->
         let checkpoint = if reprocesses { None } else { checkpoint_to_restore(&store, from)? };
         planner.learn(&store, checkpoint.as_ref())?;
         let Some(checkpoint) = checkpoint else { return Ok(None) };
-        let is_unedited = *from == StartFrom::Latest && legacy::is_unedited(planner, &store, &checkpoint)?;
+        let version = (planner.version)().filter(|_| *from == StartFrom::Latest);
+        let is_unedited = version.map_or(Ok(false), |version| version.has_worked(&store))?;
         Ok(Some((checkpoint, is_unedited)))
     });
     let error = match checkpoint {
         Ok(Some((checkpoint, is_unedited))) => {
-            let plan = resume(planner, &checkpoint, is_unedited)?;
-            return if purpose == Purpose::Recompute { replan_for_recomputing(planner, plan) } else { Ok(plan) };
+            let mut plan = resume(planner, &checkpoint, is_unedited)?;
+            if purpose == Purpose::Recompute {
+                plan = replan_for_recomputing(planner, plan)?;
+            }
+            plan.choices.is_unedited = is_unedited;
+            return Ok(plan);
         }
         Ok(None) => return fresh(),
         Err(error) => error.within(format!("checkpoint store {}/{name}", location.trim_end_matches('/'))),
@@ -165,12 +171,21 @@ fn resume(planner: &Planner, checkpoint: &Manifest, is_unedited: bool) -> Result
         Some(choices) => match planner.plan(choices) {
             Ok(plan) if checkpoint.is_of_plan(&plan) => plan,
             // A mirror's plan also changes with its tables.
-            Ok(plan) if is_unedited && plan.mirrors.is_empty() && checkpoint.has_structure_of(&plan) => {
+            Ok(plan)
+                if is_unedited
+                    && legacy::is_of_earlier_release(checkpoint)
+                    && plan.mirrors.is_empty()
+                    && checkpoint.has_structure_of(&plan) =>
+            {
                 let earlier_fingerprint = Some(checkpoint.fingerprint.clone());
                 return Ok(legacy::with_warning(Plan { earlier_fingerprint, ..plan }));
             }
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-            edited => {
+            mut edited => {
+                let first_names =
+                    edited.as_ref().map_or(choices.first_names.clone(), |plan| first_names(checkpoint, plan));
+                edited.iter_mut().for_each(|plan| plan.apply_first_names(&first_names));
+                let choices = &Choices { first_names, ..choices.clone() };
                 let edited = prefer_bounded(planner, checkpoint, choices, edited);
                 legacy::follow_edits(planner, checkpoint, choices, edited)?
             }

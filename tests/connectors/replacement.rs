@@ -177,15 +177,13 @@ impl crate::migrations::Database<'_> {
         totals.run_until("--workers 2", || self.lines("a, n", "returned WHERE a < 99") == below(40));
 
         totals.define("SET 'pipeline.name' = 'returned'; CREATE MATERIALIZED VIEW v AS SELECT max(b) AS b FROM sales;");
-        for flags in ["--allow-dropped-state", ""] {
-            let mut run = totals.run(flags, None);
+        for _ in 0..2 {
+            let mut run = totals.run("", None);
             run.until(|run| run.log().contains("resuming from a checkpoint"));
             run.stop();
         }
         totals.count_by("a", "sales WHERE a < 30");
-        totals.run_until("--allow-dropped-state --workers 3", || {
-            self.lines("a, n", "returned WHERE a < 99") == below(30)
-        });
+        totals.run_until("--workers 3", || self.lines("a, n", "returned WHERE a < 99") == below(30));
         assert_eq!(self.lines("a", "returned WHERE a >= 30"), ["99"]);
     }
 

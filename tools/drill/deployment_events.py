@@ -14,7 +14,7 @@ from shop import QUERIES, REGIONS, UNPAID_CUSTOMER, Shop
 from system import DrillError, becomes_true, repeating
 
 # The flags with which a careless author gets past a refusal, in the order in which they are tried.
-CONSENTS = ("--allow-dropped-state", "--accept-gap", "--from-now")
+CONSENTS = ("--from-now", "--allow-dropped-state", "--accept-gap")
 log = logging.getLogger("deployments")
 
 

@@ -40,12 +40,10 @@ async function follow(page, control, field) {
   await until(() => hasFocus(field));
 }
 
-test("state that would be dropped", async () => {
+test("a query with other keys needs no option", async () => {
   write("dropped.jsonl", 100, 5);
   const before = ordersIn("dropped.jsonl") + TOTALS;
   const page = await change("dropped", before, before.replace("who, sum(n)", "n, count(*)").replace("BY who", "BY n"));
-  await submitVersion(page);
-  await follow(page, "Allow dropped state", page.getByRole("checkbox", { name: "Allow dropped state", checked: true }));
   await submitVersion(page);
   await shows(page, "100");
 });
@@ -55,7 +53,7 @@ test("a table that names another input", async () => {
   write("production.jsonl", 20, 22);
   const page = await change("moved", ordersIn("staging.jsonl") + TOTALS, ordersIn("production.jsonl") + TOTALS);
   await submitVersion(page);
-  await follow(page, "Reprocess from the beginning", page.getByRole("textbox", { name: "Reprocess" }));
+  await follow(page, "Recompute", page.getByRole("checkbox", { name: "Recompute", checked: true }));
   await submitVersion(page);
   await shows(page, "42");
 });
@@ -74,21 +72,15 @@ test("a bad record is skipped by a repair, after its effect is shown", async () 
   await shows(page, "107");
 });
 
-test("a step that holds rows of the old query", async () => {
-  write("old.jsonl", 100, 5);
-  const before = ordersIn("old.jsonl") + TOTALS;
-  const page = await change("old", before, before.replace("GROUP BY", "WHERE n > 10 GROUP BY"));
-  await page.getByRole("button", { name: "Dry run" }).click();
-  await follow(page, "Recompute", page.getByRole("checkbox", { name: "Recompute", checked: true }));
-  await submitVersion(page);
-  await shows(page, "100");
-});
-
 test("an outdated view is marked until it is recomputed", async () => {
   write("marked.jsonl", 100, 5);
   const before = ordersIn("marked.jsonl") + TOTALS;
   const page = await change("marked", before, before.replace("GROUP BY", "WHERE n > 10 GROUP BY"));
-  await submitVersion(page);
+  await api("PUT", "pipelines/marked", {
+    definition: before.replace("GROUP BY", "WHERE n > 10 GROUP BY"),
+    first_start: { from_now: true },
+  });
+  await page.goto(page.url().replace(/#.*/, "#/pipelines/marked"));
   const warning = page.getByRole("region", { name: "Outdated results" });
   await warning.getByText('view "totals" holds results of an earlier query').waitFor();
   await page.getByRole("link", { name: "Pipelines" }).click();

@@ -218,6 +218,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
     let settings = Settings { name: Workload::Exchange.name().into(), ..Settings::default() };
     let source = SourceStep {
         table: "rows".into(),
+        first_name: None,
         connector: "memory".into(),
         source: source(case).expect("the exchange reads from memory"),
         format_options: Vec::new(),

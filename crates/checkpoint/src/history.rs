@@ -163,6 +163,17 @@ impl RecordedEpochs {
         self.bindings.iter_mut().for_each(|binding| binding.sources.retain(|bound| !tables.contains(&bound.source)));
     }
 
+    /// Gives the records of each table in `renamed` to its new name there.
+    pub fn rename_tables(&mut self, renamed: &BTreeMap<String, String>) {
+        for bound in self.bindings.iter_mut().flat_map(|binding| &mut binding.sources) {
+            renamed.get(&bound.source).into_iter().for_each(|name| bound.source.clone_from(name));
+        }
+        for (former, name) in renamed {
+            let splits = self.names.remove(former);
+            self.names.extend(splits.map(|splits| (name.clone(), splits)));
+        }
+    }
+
     /// First recorded epoch of the range.
     pub fn first(&self) -> Epoch {
         self.bindings.first().map_or(0, |binding| binding.epoch)

@@ -64,12 +64,15 @@ pub struct Manifest {
     /// The keys that sinks have, by the names of their steps. A sink is missing if they are unknown.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sink_keys: BTreeMap<String, SinkKeys>,
-    /// For some other keyed sinks, the keys since their last edit.
+    /// For some other keyed sinks, the keys since their beginning or their last edit.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recent_keys: BTreeMap<String, RecentKeys>,
     /// For the append-only sinks whose queries were edited, the rows since then.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub appended: BTreeMap<String, AppendedRows>,
+    /// A digest of each earlier definition that has not been rolled back, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_versions: Vec<String>,
     /// The choices with which the plan was made. None in a manifest without descriptors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choices: Option<highwater_plan::Choices>,
@@ -104,6 +107,9 @@ pub struct StoredLineage {
     /// The names of the sinks and views that the rows reach.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub outputs: BTreeSet<String>,
+    /// Of a sink or view: the [identities](highwater_plan::SourceStep::identity) of the tables that it reads.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sources: BTreeSet<String>,
     /// Digest of the step's query at this checkpoint. Set only if the state is outdated, when `rows` is empty.
     #[serde(default, rename = "latest_lineage", skip_serializing_if = "String::is_empty")]
     pub latest_query: String,
@@ -140,6 +146,11 @@ impl StoredLineage {
     /// True if `rows` is the digest of the step's query at this checkpoint, even if its state is outdated.
     pub fn is_of_query(&self, rows: &str) -> bool {
         self.rows == rows || self.latest_query == rows
+    }
+
+    /// The digest of the step's query at this checkpoint.
+    pub fn query(&self) -> &str {
+        if self.rows.is_empty() { &self.latest_query } else { &self.rows }
     }
 
     /// True if the state is that of a fresh run: its backfill was complete, and its query has not changed since.
@@ -304,6 +315,20 @@ pub struct SourceState {
     /// The highest watermark of the splits that have ended.
     #[serde(default, skip_serializing_if = "Watermark::is_none")]
     pub reached: Watermark,
+    /// Positions from which the input of the open windows can be read again, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<EarlierPositions>,
+}
+
+/// The positions of a source at an earlier checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierPositions {
+    /// No row before them has a later event time.
+    pub latest: Micros,
+    /// The number of splits that had been found.
+    pub found: u32,
+    /// Those that had not ended, each with its number.
+    pub open: Vec<(u32, SplitStart)>,
 }
 
 /// Position of a split that has been read.
@@ -421,9 +446,15 @@ impl Manifest {
         self.state_objects().chain(&self.outputs).chain(self.targets.kept_keys().flat_map(KeptKeys::objects))
     }
 
+    /// All keys that sink `step` has, if they are known.
+    pub fn keys_of(&self, step: &str) -> Option<&SinkKeys> {
+        let recent = self.recent_keys.get(step).filter(|recent| recent.is_complete);
+        self.sink_keys.get(step).or(recent.map(|recent| &recent.keys))
+    }
+
     /// The keys of sink `step`, in the form in which they outlast the sink.
     pub fn keys_to_keep(&self, step: &str) -> Option<KeptKeys> {
-        let keys = SinkKeys { kept_from: Some(self.epoch), ..self.sink_keys.get(step)?.clone() };
+        let keys = SinkKeys { kept_from: Some(self.epoch), ..self.keys_of(step)?.clone() };
         let mut state = self.state.clone();
         state.iter_mut().for_each(|object| object.sections.retain(|section| section.step == keys.state));
         // a base hides older objects even if it has no rows of the state

@@ -14,11 +14,14 @@ pub const RECENT_KEYS_MAX: u64 = 1 << 20;
 /// The name of the last table that a worker writes to such a log. The log is incomplete from then on.
 pub const LAST_RECENT_KEYS: &str = "last keys";
 
-/// The keys that a sink has got since its query was edited. They are logged for a rollback, if the sink's keys are too many to log them all.
+/// The keys that a sink has got since it began, or since its query was edited. Only a limited number is logged, because no state bounds them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecentKeys {
-    /// The digest of the sink's rows before the edit.
+    /// The digest of the sink's rows before the edit. Empty if there was none.
     pub replaced_query: String,
+    /// True if the sink has no other keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_complete: bool,
     /// The log.
     pub keys: SinkKeys,
 }

@@ -15,14 +15,15 @@ use crate::feed::{Base, FollowerId};
 use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
+use crate::object::ObjectRef;
 use crate::probation;
-use crate::savepoint::{pinned_objects, recent_change_of_plan};
+use crate::savepoint::{is_automatic, pinned_objects, recent_change_of_plan};
 use crate::starts;
 use crate::store::{Entry, Store, map_concurrently};
 use crate::{markers, skipped};
 use highwater_core::error::Result;
 use highwater_core::fail;
-use highwater_core::time::Micros;
+use highwater_core::time::{Epoch, Micros};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -147,6 +148,9 @@ fn unneeded_among(
     let cutoff = copied.map(|entry| entry.modified).fold(now, Micros::min).saturating_sub(age_min);
     needed.paths.extend(needed_around(store, objects, cutoff)?);
     needed.paths.extend(pinned_objects(store, log, objects, cutoff)?);
+    let manifests = manifests_by_epoch(objects);
+    let before_unpublished = needed.unpublished.iter().filter_map(|records| last_before(&manifests, *records));
+    needed.paths.extend(before_unpublished.map(str::to_owned));
     let unneeded = |entry: &&Entry| match savepoint_of(entry) {
         Some(name) => !needed.savepoints.contains(name) && !unfinished.contains(name),
         None => {
@@ -222,6 +226,25 @@ fn parse_path(path: &str) -> Option<(u64, u64, &str)> {
     Some((generation.parse().ok()?, epoch.parse().ok()?, name))
 }
 
+/// The paths of the manifests among `objects`, by their generations and epochs.
+fn manifests_by_epoch(objects: &[Entry]) -> BTreeMap<(u64, Epoch), &str> {
+    let paths = objects.iter().filter(|entry| is_manifest(entry)).map(|entry| entry.path.as_str());
+    paths.filter_map(|path| parse_path(path).map(|(generation, epoch, _)| ((generation, epoch), path))).collect()
+}
+
+/// The last of `manifests` before an epoch, in its own generation. The last one of an earlier generation may never have been committed.
+fn last_before<'a>(manifests: &BTreeMap<(u64, Epoch), &'a str>, (generation, epoch): (u64, Epoch)) -> Option<&'a str> {
+    manifests.range((generation, 0)..(generation, epoch)).next_back().map(|(_, path)| *path)
+}
+
+/// The manifest before the unpublished `records`, even if the log no longer lists it. Its objects may have been deleted.
+pub fn manifest_before(store: &Store, records: &ObjectRef) -> Result<Option<Manifest>> {
+    let objects = store.list(&format!("g{}", records.generation))?;
+    let path = last_before(&manifests_by_epoch(&objects), (records.generation, records.epoch));
+    let bytes = path.map_or(Ok(None), |path| store.get(path))?;
+    bytes.map(|bytes| Manifest::parse(&bytes)).transpose()
+}
+
 /// The last manifest before `cutoff` and the first one after it, with their objects. An older object that neither names has been garbage
 /// since then.
 fn needed_around(store: &Store, objects: &[Entry], cutoff: Micros) -> Result<Vec<String>> {
@@ -272,6 +295,8 @@ struct Needed {
     follower: Option<FollowerId>,
     /// True if that checkpoint may need a record of a passed comparison.
     has_unchecked_markers: bool,
+    /// The generation and the epoch of its unpublished records. A rollback computes them again from the positions before each.
+    unpublished: BTreeSet<(u64, Epoch)>,
 }
 
 fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
@@ -284,6 +309,9 @@ fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
             if log.latest_checkpoint().is_some_and(|latest| latest.number == committed.number) {
                 needed.follower = FollowerId::of(&manifest);
                 needed.has_unchecked_markers = manifest.sinks.iter().any(|sink| !sink.unchecked.is_empty());
+                if log.savepoints().any(|(_, name, epoch, _)| is_automatic(name, epoch)) {
+                    needed.unpublished.extend(manifest.outputs.iter().map(|object| (object.generation, object.epoch)));
+                }
             }
             needed.paths.extend(manifest.objects().map(|object| object.path.clone()));
         }

@@ -206,6 +206,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         has_descriptors: false,
         steps: vec![StepState { name: "count".into(), watermark: Watermark::at(5), ..StepState::default() }],
         sources: vec![SourceState {
+            earlier: Vec::new(),
             input: None,
             table: "t".into(),
             reached: Watermark::at(4),
@@ -227,6 +228,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         sink_keys: Default::default(),
         recent_keys: Default::default(),
         appended: Default::default(),
+        earlier_versions: Vec::new(),
         targets: Default::default(),
         choices: None,
         revision: None,

@@ -57,6 +57,12 @@ pub struct Choices {
     /// True if some of them were inferred since the last checkpoint, so that they depend on the present data.
     #[serde(skip)]
     pub has_new_columns: bool,
+    /// The name that each renamed source table had first. A new table that takes such a name has an entry, too, which sets it apart.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub first_names: BTreeMap<String, String>,
+    /// True if the very same definition has worked last. A plan that differs from the checkpoint then follows its tables, or a new release.
+    #[serde(skip)]
+    pub is_unedited: bool,
     /// True if the stored choices could not be read. Such a plan may only resume a checkpoint of the same plan.
     #[serde(skip)]
     pub is_guess: bool,

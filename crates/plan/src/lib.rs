@@ -553,6 +553,8 @@ impl RetractionMatching {
 pub struct SourceStep {
     /// The table's name.
     pub table: String,
+    /// Its entry in [`Choices::first_names`].
+    pub first_name: Option<String>,
     /// Connector type for messages, such as `kafka`.
     pub connector: String,
     /// The connector, with its options checked.
@@ -582,6 +584,11 @@ pub struct SourceStep {
 }
 
 impl SourceStep {
+    /// The name by which lineages know the table. It stays when the table is renamed.
+    pub fn identity(&self) -> &str {
+        self.first_name.as_deref().unwrap_or(&self.table)
+    }
+
     /// The index by which its expressions read the processing time: that after the columns of the source.
     pub fn clock_column(&self) -> usize {
         self.source.schema().fields().len()

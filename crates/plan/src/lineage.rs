@@ -29,6 +29,19 @@ pub struct Lineage {
 }
 
 impl Plan {
+    /// Lets lineages know the renamed tables by their [first names](crate::Choices::first_names).
+    pub fn apply_first_names(&mut self, names: &BTreeMap<String, String>) {
+        self.choices.first_names.clone_from(names);
+        if names.is_empty() {
+            return;
+        }
+        for step in self.steps.iter_mut() {
+            if let Action::Source(source) = &mut step.action {
+                source.first_name = names.get(&source.table).cloned();
+            }
+        }
+    }
+
     /// The lineage of the rows and columns that each step emits.
     pub fn traces(&self) -> Vec<Trace> {
         self.traces_from(Mode::Exact, &|_| None)

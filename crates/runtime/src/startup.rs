@@ -30,7 +30,7 @@ use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_start::beginning::{Beginning, skips};
 use highwater_start::suspect::Skip;
@@ -42,7 +42,7 @@ use sinks::{expect_targets, pin_sinks};
 use std::collections::BTreeSet;
 use takeovers::with_takeover_count;
 use targets::{compare_markers, must_be_only_copy, refuse_abandoned_store, refuse_second_store};
-use tracing::info;
+use tracing::{info, warn};
 
 /// The version that the log records with each start.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -67,14 +67,7 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
 
     let generation = append_start(local, store, &mut log, &dry_run.beginning, &options.from).map_err(within)?;
     fail::point("begin.started")?;
-    if options.save_first {
-        let restored = if let StartFrom::Savepoint(name) = &options.from {
-            Some(name)
-        } else {
-            dry_run.decision.savepoint.as_ref()
-        };
-        savepoint::save_before_change(store, &mut log, generation, restored.map(String::as_str)).map_err(within)?;
-    }
+    save_before_change(store, &mut log, generation, &dry_run, options).map_err(within)?;
     let pins = pin_sinks(local, store, &log, generation, &options.from)?;
     let is_only_copy = must_be_only_copy(plan, &log, options);
     if is_only_copy {
@@ -102,6 +95,31 @@ pub(crate) fn begin(local: &Local, store: &Store, options: &StartOptions) -> Res
     beginning.is_only_copy = is_only_copy;
     fail::point("begin.recovered")?;
     Ok(beginning)
+}
+
+/// Keeps the newest checkpoint as a savepoint, if the `start` changes the pipeline. A server decides that for its attempts.
+fn save_before_change(
+    store: &Store,
+    log: &mut Log,
+    generation: u64,
+    start: &Start,
+    options: &StartOptions,
+) -> Result<()> {
+    let (restored, goes_back) = match &options.from {
+        StartFrom::Savepoint(name) => (Some(name), true),
+        from => (start.decision.savepoint.as_ref(), *from != StartFrom::Latest),
+    };
+    if !options.save_first && !(start.is_change && options.order.attempt.is_none()) {
+        return Ok(());
+    }
+    match savepoint::save_before_change(store, log, generation, restored.map(String::as_str)) {
+        // The damage may be the very reason for going back.
+        Err(error) if goes_back && error.kind() == ErrorKind::Corrupt => {
+            warn!("the newest checkpoint cannot be kept as a savepoint: {error}");
+            Ok(())
+        }
+        saved => saved,
+    }
 }
 
 /// Brings the targets and the sources to where `start` needs them.

@@ -6,6 +6,7 @@ pub mod files;
 mod footprints;
 pub mod inspect;
 mod legacy;
+pub mod ordered_start;
 pub mod preview;
 pub mod project;
 pub mod reconciliation;

@@ -5,7 +5,7 @@ pub mod repair;
 mod replacement;
 mod stores;
 
-use self::collisions::warn_of_readers;
+use self::collisions::{refusal_for_readers, warn_of_readers};
 use crate::cluster::record::{Definition, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use crate::cluster::releases::too_old;
 use crate::cluster::state::{State, find_pipeline};
@@ -20,6 +20,7 @@ use crate::model::footprint::Footprint;
 use crate::model::view::Summary;
 use crate::model::writers::Verdict;
 use crate::node::{Places, Server, local_path};
+use crate::problem::Problem;
 use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::savepoint::open_savepoint;
 use highwater_checkpoint::seal::checksum;
@@ -89,7 +90,7 @@ impl Server {
         let mut compared = self.state();
         let mut warnings = self.expect_no_collision(&compared, &accepted, &submission, checkpoint)?;
         let DryRun { refusal, effects, outdated_outputs, restart_reason, .. } =
-            self.effect(&accepted, checkpoint).unwrap_or_default();
+            self.effect(&accepted, &submission, checkpoint).unwrap_or_default();
         if let Some(refusal) = refusal {
             return Err(refusal.into_error());
         }
@@ -152,7 +153,8 @@ impl Server {
         let checkpoint = newest_checkpoint(&accepted.name, &accepted.definition)?;
         let state = self.state();
         let mut warnings = self.expect_no_collision(&state, &accepted, submission, checkpoint)?;
-        let dry_run = self.predict_handover(self.effect(&accepted, checkpoint)?, &accepted, submission, checkpoint);
+        let dry_run =
+            self.predict_handover(self.effect(&accepted, submission, checkpoint)?, &accepted, submission, checkpoint);
         if submission.owner.is_none() {
             warnings.extend(warn_of_readers(&state, &accepted.name, &dry_run.effects));
         }
@@ -190,7 +192,7 @@ impl Server {
         Ok(Accepted { name, is_named, definition, draft, footprint, first_start })
     }
 
-    fn effect(&self, accepted: &Accepted, checkpoint: Option<Epoch>) -> Result<DryRun> {
+    fn effect(&self, accepted: &Accepted, submission: &Submission, checkpoint: Option<Epoch>) -> Result<DryRun> {
         let Accepted { name, definition, draft, first_start, .. } = accepted;
         let state = self.state();
         let pending = state.pipelines.get(name).filter(|known| known.is_first_start(checkpoint));
@@ -207,6 +209,11 @@ impl Server {
         let mut effect =
             self.compare(&draft.clone().placed(name, definition), &options, is_running, broker.as_deref())?;
         effect.name = name.to_string();
+        // The plan of a project deals with the readers itself.
+        let is_chosen = options.recompute || options.undo || options.from_savepoint.is_some();
+        if !is_chosen && submission.owner.is_none() && effect.refusal.is_none() {
+            effect.refusal = refusal_for_readers(&state, name, &effect.replaced_views).as_ref().map(Problem::of);
+        }
         Ok(if options.reprocess.is_some() { effect.reprocessed() } else { effect })
     }
 

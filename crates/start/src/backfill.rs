@@ -10,6 +10,8 @@ mod history;
 mod inexact;
 mod kept_inputs;
 mod lineages;
+pub mod open_input;
+mod refusal;
 mod resyncs;
 pub mod roles;
 pub mod sink_keys;
@@ -18,7 +20,7 @@ mod ties;
 mod undo;
 
 pub(crate) use decide::refills::cannot_refill;
-pub(crate) use decide::{GoingBack, Requests};
+pub(crate) use decide::{Change, GoingBack, Requests};
 pub use decision::Decision;
 pub(crate) use history::History;
 pub use inexact::{Inexact, InexactOutput, inexact_outputs};

@@ -59,6 +59,8 @@ pub struct Beginning {
     pub halted: BTreeMap<String, TableStatus>,
     /// The targets of the run's sinks.
     pub targets: Targets,
+    /// See [`Manifest::earlier_versions`].
+    pub earlier_versions: Vec<String>,
     /// How new steps get their past.
     pub backfill: Backfill,
     /// Set if the run begins as a follower. It is not a generation yet.
@@ -136,7 +138,10 @@ impl Beginning {
 
     /// How the run records the keys of `sink`; none if it does not.
     pub fn key_record(&self, sink: &KeyedSink) -> Option<KeyRecord> {
-        if self.manifest.is_some() { self.backfill.key_records.get(&sink.id).cloned() } else { sink.first_record() }
+        match self.manifest {
+            Some(_) => self.backfill.key_records.get(&sink.id).cloned(),
+            None => Some(sink.first_record()),
+        }
     }
 
     /// The watermark of `step` at the checkpoint.
@@ -210,8 +215,8 @@ pub fn describe_sink_keys(
     for sink in KeyedSink::all(plan) {
         let step = plan.steps[sink.id].name.clone();
         match beginning.key_record(&sink) {
-            Some(KeyRecord::Log(LogRole { name, replaced_query: Some(replaced_query), .. })) => {
-                recent.insert(step, RecentKeys { replaced_query, keys: sink.keys_in_log(&name) });
+            Some(KeyRecord::Log(LogRole { name, replaced_query: Some(replaced_query), is_complete, .. })) => {
+                recent.insert(step, RecentKeys { replaced_query, is_complete, keys: sink.keys_in_log(&name) });
             }
             Some(KeyRecord::Log(log)) => _ = all.insert(step, sink.keys_in_log(&log.name)),
             Some(KeyRecord::State) => {

@@ -8,6 +8,10 @@ use highwater_plan::Plan;
 use std::collections::BTreeSet;
 use std::fmt;
 
+/// The advice for a query that reads another input. Only the user can tell a corrected copy from a successor.
+pub(crate) const OTHER_INPUT_ADVICE: &str = "pass --recompute if the new input replaces the old one, as a corrected copy does; \
+     pass --from-now if it continues the old one, and only adds to the results so far";
+
 /// A table with positions in an input that it no longer names.
 pub(super) struct ChangedInput {
     pub table: String,
@@ -58,10 +62,8 @@ impl ChangedInput {
     /// The error for a start from checkpoint `epoch`.
     pub(super) fn refusal(&self, epoch: Epoch) -> Error {
         let ChangedInput { table, former, present, .. } = self;
-        Error::invalid(format!("table \"{table}\" names {present}, but checkpoint {epoch} has read {former}")).help(
-            "change the table back, or read all that it names now: --reprocess beginning recomputes the results; \
-             --allow-dropped-state adds those rows to the results so far, and counts any that were in both inputs twice",
-        )
+        Error::invalid(format!("table \"{table}\" names {present}, but checkpoint {epoch} has read {former}"))
+            .help(OTHER_INPUT_ADVICE)
     }
 
     /// Removes the positions in the former input from `manifest`. A table that is left without any is read as at a first start.
@@ -71,6 +73,7 @@ impl ChangedInput {
                 return true;
             }
             saved.splits.retain(|split| !self.splits.contains(&split.number));
+            saved.earlier.clear();
             !saved.splits.is_empty()
         });
     }

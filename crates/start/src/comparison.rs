@@ -24,24 +24,17 @@ pub struct Comparison {
     epoch: Epoch,
 }
 
-/// Something that a plan may give up only with `--allow-dropped-state`.
+/// Something that a plan gives up. Unless it is [accepted](Advice::Accepted), that needs `--allow-dropped-state`.
 #[derive(Clone)]
 pub(crate) struct Loss {
     what: String,
     reasons: Vec<String>,
     advice: Advice,
-    /// The sinks that [`Advice::Refill`] names.
-    sinks: Vec<String>,
 }
 
 impl Loss {
     pub(crate) fn new(what: String, advice: Advice) -> Loss {
-        Loss { what, reasons: Vec::new(), advice, sinks: Vec::new() }
-    }
-
-    /// A loss that has no effect if the targets of these `sinks` are replaced.
-    pub(crate) fn unless_refilled(what: String, sinks: Vec<String>) -> Loss {
-        Loss { sinks, ..Loss::new(what, Advice::Refill) }
+        Loss { what, reasons: Vec::new(), advice }
     }
 
     pub(crate) fn because(self, reasons: impl IntoIterator<Item = String>) -> Loss {
@@ -52,12 +45,11 @@ impl Loss {
 /// The way past a loss. Of several losses, the one that comes last here gives the advice: the others tend to follow from it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Advice {
+    /// The loss needs no consent.
+    Accepted,
     MatchRetractions,
-    Recompute,
     StopFirst,
     Allow,
-    Refill,
-    NewTarget,
     DeclareNullable,
     DeclareClock,
     WidenSinks,
@@ -66,29 +58,16 @@ pub(crate) enum Advice {
 }
 
 impl Advice {
-    fn text(self, losses: &[Loss]) -> String {
-        let text = match self {
-            Advice::Refill => {
-                let sinks = without_repetitions(losses.iter().flat_map(|loss| &loss.sinks));
-                return format!(
-                    "change the definition back, or pass --refill {}, which replaces all rows in the target, also those of other writers; \
-                     with --allow-dropped-state the rows of the old query stay there",
-                    sinks.join(" --refill ")
-                );
-            }
+    fn text(self) -> &'static str {
+        match self {
             Advice::MatchRetractions => {
                 "change the definition back, or read the input again with --reprocess beginning; --allow-dropped-state accepts wrong results"
-            }
-            Advice::Recompute => {
-                "change the definition back, or pass --recompute: the sources still have all rows for the new query; \
-                 --allow-dropped-state drops the state without recomputing other changed queries"
             }
             Advice::StopFirst => {
                 "stop the pipeline under its old definition first, which publishes them; --allow-dropped-state gives them up"
             }
-            Advice::Allow => "change the definition back, or pass --allow-dropped-state, which loses that state",
-            Advice::NewTarget => {
-                "give the table another name and an empty target, which is then backfilled; with --allow-dropped-state it keeps its old rows"
+            Advice::Accepted | Advice::Allow => {
+                "change the definition back, or pass --allow-dropped-state, which loses that state"
             }
             Advice::DeclareNullable => {
                 "declare columns that no query has read before without NOT NULL, or pass --allow-dropped-state, which loses the stored rows"
@@ -109,8 +88,7 @@ impl Advice {
                 "read positions are stored by table name: keep the old name, and add the new one with CREATE VIEW; \
                  with --allow-dropped-state the renamed table reads its input again, and those rows are counted and written twice"
             }
-        };
-        text.to_owned()
+        }
     }
 }
 
@@ -168,8 +146,9 @@ impl Comparison {
     pub(crate) fn describe_losses(&self, mut losses: Vec<Loss>) -> (Vec<String>, Option<Error>) {
         losses.extend_from_slice(&self.losses);
         let mut dropped = without_repetitions(losses.iter().map(|loss| &loss.what));
+        losses.retain(|loss| loss.advice != Advice::Accepted);
         let refusal = losses.iter().map(|loss| loss.advice).max().map(|advice| {
-            let what = dropped.join(", ");
+            let what = without_repetitions(losses.iter().map(|loss| &loss.what)).join(", ");
             let mut effect = match advice {
                 Advice::MatchRetractions => format!("retractions would not match the rows that they retract in {what}"),
                 _ => format!("the state of {what} would be dropped"),
@@ -181,11 +160,20 @@ impl Comparison {
             // a type can change in the database alone
             let subject = if advice == Advice::WidenSinks { "a column's type" } else { "the definition" };
             Error::invalid(format!("{subject} has changed since checkpoint {}: {effect}", self.epoch))
-                .help(advice.text(&losses))
+                .help(advice.text())
         });
         dropped.extend(self.changed_inputs.iter().map(ChangedInput::to_string));
-        let of_inputs = self.changed_inputs.iter().map(|changed| changed.refusal(self.epoch));
-        (dropped, Error::join(of_inputs.chain(refusal).collect()))
+        (dropped, refusal)
+    }
+
+    /// The errors that ask for a choice about each table that names another input.
+    pub(crate) fn refusals_of_other_inputs(&self) -> impl Iterator<Item = Error> {
+        self.changed_inputs.iter().map(|changed| changed.refusal(self.epoch))
+    }
+
+    /// The names of these tables.
+    pub(crate) fn tables_with_other_input(&self) -> impl Iterator<Item = &String> {
+        self.changed_inputs.iter().map(|changed| &changed.table)
     }
 
     /// Logs the consequences of giving up what is `dropped`.

@@ -22,11 +22,13 @@ pub mod lowered_watermarks;
 pub mod obstacles;
 mod options;
 mod prepare;
+pub mod renamed_sources;
 pub mod repairs;
 mod stored;
 pub mod suspect;
 pub mod tables;
 pub mod unpublished;
+mod versions;
 
 pub use options::{StartFrom, StartOptions};
 pub use prepare::{Purpose, Start, prepare};

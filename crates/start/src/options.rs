@@ -28,7 +28,7 @@ pub enum StartFrom {
 pub struct StartOptions {
     /// The checkpoint to begin from.
     pub from: StartFrom,
-    /// Keeps the newest checkpoint as a savepoint before anything is read, because the definition has changed.
+    /// Keeps the newest checkpoint as a savepoint before anything is read. A server asks for that; any other run does so at each change.
     pub save_first: bool,
     /// Allows dropping state that neither other state nor a snapshot can give again.
     pub drop_state: bool,
@@ -36,11 +36,11 @@ pub struct StartOptions {
     pub accept_gap: bool,
     /// No source is read again for new steps, and no changed query is recomputed.
     pub from_now: bool,
-    /// Recomputes all steps that hold rows of a former query, also over append-only input, and corrects their sinks.
+    /// Recomputes all steps that hold rows of a former query, also those that cannot be repeated exactly, and corrects their sinks.
     pub recompute: bool,
     /// The keyed sinks, by their names in SQL, whose targets are replaced by all rows of their queries.
     pub refill: BTreeSet<String>,
-    /// The definition has run before, and the views and sinks are to become what it would have made of all input. It needs [`StartFrom::Latest`].
+    /// The start is a rollback, and goes on even if some results cannot be corrected. It needs [`StartFrom::Latest`].
     pub undo: bool,
     /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,

@@ -4,7 +4,7 @@
 //! translate the checkpoint ─ compare mirrored schemas ─ decide states and backfills ─ refuse ─ restore ─ find leftovers
 //! ```
 
-use crate::backfill::{BackfillOptions, Decision, GoingBack, Refills, Requests, Undo, cannot_refill};
+use crate::backfill::{BackfillOptions, Change, Decision, GoingBack, Refills, Requests, Undo, cannot_refill};
 use crate::beginning::{Beginning, migrations};
 use crate::captions::{describe_output, describe_step};
 use crate::changed_schemas::ChangedSchemas;
@@ -13,8 +13,10 @@ use crate::custom_state;
 use crate::lowered_watermarks::{Lowering, describe_effects, lower_steps};
 use crate::obstacles::{follower_role, missing_columns, obstacle};
 use crate::options::{StartFrom, StartOptions};
+use crate::renamed_sources::rename_sources;
 use crate::stored::Stored;
 use crate::unpublished::{Reason, Unpublished};
+use crate::versions::Version;
 use highwater_checkpoint::decide::match_states;
 use highwater_checkpoint::feed::{Base, FollowerId};
 use highwater_checkpoint::legacy::translate;
@@ -22,7 +24,7 @@ use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Plan, SinkStep, StepId};
+use highwater_plan::{Plan, SinkStep, StepId, is_comparable_fingerprint};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::{info, warn};
 
@@ -54,6 +56,10 @@ pub struct Start {
     pub decision: Decision,
     /// What the workers restore. The run adds what its sources say about their positions.
     pub beginning: Beginning,
+    /// True if a user changes the pipeline or its results, so that there has to be a savepoint to go back to.
+    pub is_change: bool,
+    /// For each renamed source, its present name by its former one.
+    pub renamed_sources: BTreeMap<String, String>,
     /// The copies of mirrored tables that are altered first.
     pub schemas: ChangedSchemas,
     /// The records that are published first.
@@ -125,6 +131,7 @@ impl Preparation<'_> {
         }
         if let Some(manifest) = &mut checkpoint {
             translate(manifest, plan);
+            self.follow_renames(manifest);
         }
 
         if let Purpose::Run(store, generation) | Purpose::Follow(store, FollowerId { generation, .. }, _) = self.purpose
@@ -142,6 +149,15 @@ impl Preparation<'_> {
         self.repair(lowering);
         self.note_unchecked();
         Ok(())
+    }
+
+    /// Gives the positions and the skipped records of renamed sources to their new names.
+    fn follow_renames(&mut self, manifest: &mut Manifest) {
+        let renamed = rename_sources(manifest, self.plan);
+        for skip in &mut self.start.beginning.skips {
+            renamed.get(&skip.table).into_iter().for_each(|name| skip.table.clone_from(name));
+        }
+        self.start.renamed_sources = renamed;
     }
 
     fn lowering(&self, checkpoint: &Manifest) -> Lowering {
@@ -178,6 +194,8 @@ impl Preparation<'_> {
         self.start.beginning.rewind = Some(rewind);
         let Some(mut abandoned) = self.stored.abandoned.take() else { return };
 
+        self.start.is_change = true;
+        self.start.beginning.earlier_versions = Version::of(self.plan, &abandoned).earlier;
         let sinks = SinkChanges::new(&abandoned, self.plan);
         if matches!(self.purpose, Purpose::DryRun) && !self.options.drop_state {
             self.refuse(sinks.expect_published(&abandoned, self.plan));
@@ -202,7 +220,15 @@ impl Preparation<'_> {
         // A pipeline that has finished reads no source again.
         let is_finished = self.stored.has_ended && matches!(self.purpose, Purpose::DryRun);
         let options = BackfillOptions { from_now: self.options.from_now || is_finished, ..self.options.backfill() };
-        let mut decision = self.decide(&mut manifest, options, is_finished)?;
+        let version = Version::of(plan, &manifest);
+        let change = self.cause_of_change(&manifest, &version);
+        let mut decision = self.decide(&mut manifest, options, change, &version, is_finished)?;
+        let is_other_plan = version.differs || !decision.comparison.is_same_plan || !decision.edited.is_empty();
+        self.start.is_change =
+            (change != Change::Unedited && is_other_plan) || options.recompute || !self.options.refill.is_empty();
+        self.start.beginning.earlier_versions =
+            if change == Change::Unedited { manifest.earlier_versions.clone() } else { version.earlier };
+
         let schemas = &self.start.schemas;
         let rewritten_later = plan.sources().filter(|(_, step)| schemas.rewritten_later.contains(&step.table));
         decision.backfill.rewritten_later = rewritten_later.map(|(id, _)| id).collect();
@@ -216,8 +242,11 @@ impl Preparation<'_> {
             }
             _ => None,
         };
+        if let Some(table) = self.start.renamed_sources.values().next() {
+            self.start.obstacle = Some(format!("table \"{table}\" is renamed"));
+        }
         if is_finished {
-            self.finish(manifest);
+            self.finish(manifest, change == Change::Edit && version.differs && !self.options.from_now);
         } else {
             self.refuse(self.start.decision.expect_possible());
             self.ask_targets();
@@ -226,42 +255,79 @@ impl Preparation<'_> {
         Ok(())
     }
 
+    /// Tells why the plan may differ from `manifest`.
+    fn cause_of_change(&self, manifest: &Manifest, version: &Version) -> Change {
+        let choices = &self.plan.choices;
+        let stored_mirrors = manifest.choices.as_ref().and_then(|stored| stored.mirror_definition.as_ref());
+        let has_same_mirrors = stored_mirrors.is_some() && stored_mirrors == choices.mirror_definition.as_ref();
+        if has_same_mirrors || (choices.is_unedited && !version.is_return) {
+            Change::Unedited
+        } else if manifest.fingerprint.is_empty() || is_comparable_fingerprint(&manifest.fingerprint) {
+            Change::Edit
+        } else {
+            Change::EditOrUpgrade
+        }
+    }
+
     /// Decides for the states and sinks. An undo enters the states that it takes from a savepoint into `manifest`.
-    fn decide(&self, manifest: &mut Manifest, options: BackfillOptions, is_finished: bool) -> Result<Decision> {
+    fn decide(
+        &self,
+        manifest: &mut Manifest,
+        options: BackfillOptions,
+        change: Change,
+        version: &Version,
+        is_finished: bool,
+    ) -> Result<Decision> {
         let shows_keyed_sinks = matches!(self.purpose, Purpose::Baseline);
         let make = |manifest: &Manifest, going_back: GoingBack| {
             let schemas = &self.start.schemas;
             let refills = Refills { asked: self.options.refill.clone(), copies: schemas.replaced.clone() };
             let restores_savepoint = matches!(self.options.from, StartFrom::Savepoint(_));
-            let requests = Requests { refills, shows_keyed_sinks, going_back, restores_savepoint };
+            let requests = Requests { change, refills, shows_keyed_sinks, going_back, restores_savepoint };
             Decision::make(manifest, self.plan, options, self.context, &schemas.resyncs, &requests)
         };
         let history = self.stored.history.as_ref().filter(|_| !is_finished && !manifest.predates_lineages());
         let Some(history) = history else { return make(manifest, GoingBack::No) };
 
-        if !self.options.undo {
-            // The checkpoint of a follower or a diff need not be the newest one, although nothing is abandoned.
-            let is_start = matches!(self.purpose, Purpose::DryRun | Purpose::Run(..));
-            let abandoned = if is_start { history.abandoned_for(manifest)? } else { None };
-            let going_back = abandoned.as_ref().map(|abandoned| GoingBack::Restore { abandoned, history });
-            return make(manifest, going_back.unwrap_or_default());
-        }
-        // Each round leaves out at least one further source.
-        let mut excluded = BTreeSet::new();
-        loop {
-            let undo = Undo::new(manifest, self.plan, history, &excluded, self.context)?;
-            let has_stopped = self.stored.left_at_stop.is_some();
-            let decision = make(&undo.checkpoint, GoingBack::Undo { undo: &undo, newest: manifest, has_stopped })?;
-            if decision.conflicts.is_empty() {
-                *manifest = undo.checkpoint;
+        if self.options.undo || (version.is_return && self.may_undo_unasked()) {
+            // Each round leaves out at least one further source.
+            let mut excluded = BTreeSet::new();
+            let (checkpoint, decision) = loop {
+                let undo = Undo::new(manifest, self.plan, history, &excluded, self.context)?;
+                let has_stopped = self.stored.left_at_stop.is_some();
+                let decision = make(&undo.checkpoint, GoingBack::Undo { undo: &undo, newest: manifest, has_stopped })?;
+                if decision.conflicts.is_empty() {
+                    break (undo.checkpoint, decision);
+                }
+                excluded.extend(decision.conflicts);
+            };
+            // A return that cannot be undone exactly from its savepoint is an edit like any other.
+            let is_exact =
+                decision.savepoint.is_some() && decision.stay_wrong.is_empty() && decision.expect_possible().is_ok();
+            if self.options.undo || is_exact {
+                *manifest = checkpoint;
                 return Ok(decision);
             }
-            excluded.extend(decision.conflicts);
         }
+
+        // The checkpoint of a follower or a diff need not be the newest one, although nothing is abandoned.
+        let is_start = matches!(self.purpose, Purpose::DryRun | Purpose::Run(..));
+        let abandoned = if is_start { history.abandoned_for(manifest)? } else { None };
+        let going_back = abandoned.as_ref().map(|abandoned| GoingBack::Restore { abandoned, history });
+        make(manifest, going_back.unwrap_or_default())
+    }
+
+    /// False if the user has chosen another way to start, and for a diff, which replays from an earlier checkpoint.
+    fn may_undo_unasked(&self) -> bool {
+        let StartOptions { from, from_now, recompute, .. } = self.options;
+        *from == StartFrom::Latest
+            && !from_now
+            && !recompute
+            && matches!(self.purpose, Purpose::DryRun | Purpose::Run(..) | Purpose::Follow(..))
     }
 
     /// Nothing is left to do for a pipeline whose input has ended, except to publish what it has committed.
-    fn finish(&mut self, manifest: Manifest) {
+    fn finish(&mut self, manifest: Manifest, is_edited: bool) {
         self.refuse_refills("the pipeline has finished", "write all tables again with --reprocess beginning");
         self.refuse(self.start.decision.comparison.expect_same_inputs());
         self.refuse(self.start.decision.expect_nothing_lost());
@@ -272,6 +338,12 @@ impl Preparation<'_> {
             Error::invalid(format!("the pipeline has finished, so the new {} would get no rows", describe_output(new)))
                 .help("run it as a pipeline of its own, or rewrite all tables with --reprocess beginning")
         });
+        if is_edited && !self.start.decision.edited.is_empty() {
+            self.start.late_refusal.get_or_insert_with(|| {
+                Error::invalid("the pipeline has finished, so its changed queries would get no rows")
+                    .help("change them back, or rewrite all tables with --reprocess beginning")
+            });
+        }
         self.start.beginning.finished = true;
         self.start.unpublished = Some(Unpublished { manifest, reason: Reason::Ended });
     }

@@ -21,10 +21,10 @@ use super::run::progress::{Progress, REFRESH, relay};
 use super::run::requested_repairs::{TakenRequests, skip_command};
 use super::run::supervisor::supervise;
 use super::stop;
-use crate::cli::repair_flags::RepairFlags;
 use crate::cli::shell::ask::SessionThread;
 use crate::cli::shell::format::Format;
 use crate::cli::signals::Signals;
+use crate::cli::start_flags::StartFlags;
 use crate::resume::Purpose;
 use clap::Args;
 use highwater_broker::{self as broker, Broker};
@@ -35,7 +35,7 @@ use highwater_checkpoint::worked::VersionDigest;
 use highwater_connector::Context;
 use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::terminal::visible;
-use highwater_core::time::{Clock, Epoch, PollInterval, Rewind, SystemClock};
+use highwater_core::time::{Clock, Epoch, PollInterval, SystemClock};
 use highwater_core::tls::Tls;
 use highwater_core::{fail, loopback};
 use highwater_functions::python::preload;
@@ -48,6 +48,7 @@ use highwater_runtime::{self as runtime, Environment, Running, StartFrom, StartO
 use highwater_server::admin_socket;
 use highwater_server::attempt::{handover, memory};
 use highwater_server::child::{self, BROKER_ENV, host, known_suspect, root_process, watch_supervisor, write_suspect};
+use highwater_server::definition::ordered_start::OrderedStart;
 use highwater_server::diagnosis::transactions::TransactionMonitor;
 use highwater_server::shared_views::Sharing;
 use std::ffi::OsString;
@@ -99,53 +100,17 @@ pub struct Arguments {
     /// Time after which a process that does not respond is considered dead
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     peer_timeout: Duration,
-    /// Start from a savepoint, given by its name or by the directory or URL to which it was moved
-    #[arg(long, value_name = "NAME|PLACE", help_heading = "Checkpoints", conflicts_with = "fall_back_to")]
-    from_savepoint: Option<String>,
+    #[command(flatten)]
+    start_flags: StartFlags,
     /// Start from an earlier checkpoint; output that was published after it is published again
-    #[arg(long, value_name = "EPOCH", help_heading = "Checkpoints")]
+    #[arg(long, value_name = "EPOCH", help_heading = "Checkpoints", conflicts_with_all = ["from_savepoint", "reprocess"])]
     fall_back_to: Option<Epoch>,
-    /// Drop all state and process the input again into the same sinks, from `beginning` or from a timestamp
-    #[arg(long, value_name = "FROM", help_heading = "Checkpoints", conflicts_with_all = ["from_savepoint", "fall_back_to"])]
-    reprocess: Option<Rewind>,
-    /// Save the latest checkpoint as the savepoint before-change-EPOCH before reading any input
-    #[arg(long, help_heading = "Checkpoints")]
-    save_first: bool,
-    /// Allow dropping state that neither other state nor a snapshot can give again
-    #[arg(long, help_heading = "Checkpoints")]
-    allow_dropped_state: bool,
-    /// Do not read sources again to backfill new queries, and do not recompute changed ones
-    #[arg(long, help_heading = "Checkpoints")]
-    from_now: bool,
-    /// Recompute all results of older queries, also over append-only input, and correct their sinks
-    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
-    recompute: bool,
-    /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
-    #[arg(long, value_name = "TABLE", help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
-    refill: Vec<String>,
-    /// This definition has run before: undo what the later ones have done to views and sinks
-    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["fall_back_to", "from_savepoint", "reprocess", "from_now"])]
-    undo: bool,
-    /// Continue even if some input is no longer available, such as records that a topic has deleted
-    #[arg(long, help_heading = "Checkpoints")]
-    accept_gap: bool,
-    /// Skip records that a sink or its target permanently rejects
-    #[arg(long, help_heading = "Checkpoints")]
-    skip_refused: bool,
-    /// Allow a first start although its targets have rows that the pipeline has written from another checkpoint store; it writes all rows again
-    #[arg(long, help_heading = "Checkpoints")]
-    write_again: bool,
-    /// Take the pipeline over from the server that runs it
-    #[arg(long, help_heading = "Checkpoints")]
-    take_over: bool,
-    /// A server passes this for each sink whose target the pipeline's project lists as shared
-    #[arg(long, value_name = "TABLE", hide = true)]
-    shared_sink: Vec<String>,
+    /// A server passes this in place of the flags of a start
+    #[arg(long, default_value = "{}", hide = true)]
+    ordered_start: OrderedStart,
     /// Exit after a failure, instead of restarting from the last checkpoint
     #[arg(long, help_heading = "Checkpoints")]
     no_restart: bool,
-    #[command(flatten)]
-    repairs: RepairFlags,
     /// Query materialized views while the pipeline runs: read SELECT, SUBSCRIBE and SHOW VIEWS from standard input, and stop when it is closed
     #[arg(long)]
     ask: bool,
@@ -172,7 +137,10 @@ enum ProcessRole {
 }
 
 /// Runs the pipeline. Statements of `--ask` may call the functions of `extensions`.
-pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Extensions) -> Result<()> {
+pub fn run(mut arguments: Arguments, connectors: &dyn Connectors, extensions: &Extensions) -> Result<()> {
+    if let Some(first_start) = arguments.start_flags.options().kept()? {
+        arguments.ordered_start.first_start = first_start;
+    }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let assignment = Assignment::from_env()?;
     let signals = Signals::listen(assignment.is_some(), &clock)?;
@@ -197,7 +165,7 @@ fn run_version(
     let supervised = assignment.is_none() && watch_supervisor()?;
     let standalone = assignment.is_none() && !supervised;
     let may_supervise = standalone && arguments.allows_restarts();
-    let purpose = Purpose::of_start(arguments.recompute);
+    let purpose = Purpose::of_start(arguments.ordered_start.first_start.recompute);
     let planned = if may_supervise {
         version::plan_with_retries(&arguments.definition, &arguments.start_from(), connectors)?
     } else {
@@ -256,8 +224,8 @@ fn run_version(
     };
     store.as_ref().map_or(Ok(()), fencing::expect_conditional_writes)?;
     let is_attempt = attempt.is_some();
-    let command = skip_command(&arguments.definition, &plan, &origin, &arguments.repairs.repairs().skips, is_attempt);
-    let mut start_options = arguments.start_options(origin, attempt, connectors);
+    let mut start_options = arguments.start_options(origin.clone(), attempt, connectors)?;
+    let command = skip_command(&arguments.definition, &plan, &origin, &start_options.repairs.skips, is_attempt);
     start_options.repairs.command = Some(command);
     start_options.has_default_store = default_store::is_used(&plan, &arguments.definition.file);
     let own_store = store.as_ref().filter(|_| start_options.order.attempt.is_none());
@@ -369,21 +337,20 @@ impl Arguments {
 
     /// Refuses options about checkpoints if the pipeline has none.
     fn refuse_without(&self, stored: bool) -> Result<()> {
+        let first = &self.ordered_start.first_start;
         let given = [
-            (self.from_savepoint.is_some(), "--from-savepoint"),
+            (first.from_savepoint.is_some(), "--from-savepoint"),
             (self.fall_back_to.is_some(), "--fall-back-to"),
-            (self.reprocess.is_some(), "--reprocess"),
-            (self.save_first, "--save-first"),
-            (self.allow_dropped_state, "--allow-dropped-state"),
-            (self.from_now, "--from-now"),
-            (self.recompute, "--recompute"),
-            (!self.refill.is_empty(), "--refill"),
-            (self.undo, "--undo"),
-            (self.accept_gap, "--accept-gap"),
-            (self.skip_refused, "--skip-refused"),
-            (!self.repairs.resets().is_empty(), "--reset-watermark"),
-            (self.write_again, "--write-again"),
-            (self.take_over, "--take-over"),
+            (first.reprocess.is_some(), "--reprocess"),
+            (first.allow_dropped_state, "--allow-dropped-state"),
+            (first.from_now, "--from-now"),
+            (first.recompute, "--recompute"),
+            (!first.refill.is_empty(), "--refill"),
+            (first.accept_gap, "--accept-gap"),
+            (first.skip_refused, "--skip-refused"),
+            (!first.reset_watermark.is_empty(), "--reset-watermark"),
+            (first.write_again, "--write-again"),
+            (first.take_over, "--take-over"),
         ];
         match given.into_iter().find(|(given, _)| *given && !stored) {
             Some((_, name)) => Err(Error::invalid(format!("{name} needs checkpoints, and the pipeline has none"))
@@ -392,12 +359,12 @@ impl Arguments {
         }
     }
 
-    /// Treats the sinks of `--shared-sink` as if they had the option `sink.shared`.
+    /// Treats the sinks whose targets the pipeline's project lists as shared as if they had the option `sink.shared`.
     fn share_sinks(&self, plan: &mut Plan) {
+        let listed = &self.ordered_start.first_start.shared_sinks;
         for id in 0..plan.steps.len() {
             // A mutable borrow discards the derived properties of steps, so only these are borrowed.
-            let is_listed =
-                matches!(&plan.steps[id].action, Action::Sink(sink) if self.shared_sink.contains(&sink.table));
+            let is_listed = matches!(&plan.steps[id].action, Action::Sink(sink) if listed.contains(&sink.table));
             if is_listed && let Action::Sink(sink) = &mut plan.steps[id].action {
                 sink.is_shared = true;
             }
@@ -425,17 +392,17 @@ impl Arguments {
 
     /// The checkpoint to restore.
     fn start_from(&self) -> StartFrom {
-        match (&self.from_savepoint, self.fall_back_to) {
-            (Some(savepoint), _) => StartFrom::Savepoint(savepoint.clone()),
-            (None, Some(epoch)) => StartFrom::Checkpoint(epoch),
-            (None, None) => self.reprocess.map_or(StartFrom::Latest, StartFrom::Input),
-        }
+        self.fall_back_to.map_or_else(|| self.ordered_start.start_from(), StartFrom::Checkpoint)
     }
 
     /// Start options from the command line: the checkpoint to restore, permitted exceptions, and the process that starts the run. The
     /// pipeline's definition is at `definition`.
-    fn start_options(&self, definition: Origin, attempt: Option<Attempt>, connectors: &dyn Connectors) -> StartOptions {
-        let from = self.start_from();
+    fn start_options(
+        &self,
+        definition: Origin,
+        attempt: Option<Attempt>,
+        connectors: &dyn Connectors,
+    ) -> Result<StartOptions> {
         let process = root_process();
         let starter = Starter {
             definition,
@@ -445,29 +412,15 @@ impl Arguments {
             at: 0,
             takeovers: 0,
         };
-        let Arguments { allow_dropped_state: drop_state, accept_gap, skip_refused, take_over, save_first, .. } = *self;
-        let Arguments { from_now, recompute, write_again, .. } = *self;
-        let order = Order { attempt, take_over };
-        let (isolate, starter) = (known_suspect(), Some(starter));
-        let releasers = connectors.releasers();
-        StartOptions {
-            from,
-            save_first,
-            drop_state,
-            accept_gap,
-            from_now,
-            recompute,
-            refill: self.refill.iter().cloned().collect(),
-            undo: self.undo,
-            skip_refused,
-            write_again,
-            has_default_store: false,
-            repairs: self.repairs.repairs(),
-            isolate,
-            starter,
-            order,
-            releasers,
-        }
+        let ordered = self.ordered_start.options()?;
+        Ok(StartOptions {
+            from: self.start_from(),
+            isolate: known_suspect(),
+            starter: Some(starter),
+            order: Order { attempt, ..ordered.order.clone() },
+            releasers: connectors.releasers(),
+            ..ordered
+        })
     }
 }
 

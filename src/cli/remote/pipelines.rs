@@ -6,11 +6,11 @@ use super::effects::warn_of_outdated;
 use crate::cli::local::run::progress::waiting_rows_text;
 use crate::cli::local::tables::{Table, table};
 use crate::cli::print_note;
-use crate::cli::repair_flags::RepairFlags;
+use crate::cli::start_flags::StartFlags;
 use crate::cli::wrapping::fit_to_stdout;
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
-use highwater_core::time::{Clock, Rewind, SystemClock};
+use highwater_core::time::{Clock, SystemClock};
 use highwater_server::definition::stored_state::Removed;
 use highwater_server::definition::submission::StartOptions;
 use highwater_server::diagnosis::why::{Cause, Detail, Health};
@@ -39,67 +39,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which `rm --drop-state` waits until the pipeline has stopped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Options that apply until the pipeline has a checkpoint of its own.
-#[derive(Debug, Args)]
-pub(super) struct FirstStartArguments {
-    /// Start from a savepoint, given by its name or by the directory or URL to which it was moved
-    #[arg(long, value_name = "NAME|PLACE", help_heading = "Checkpoints")]
-    pub from_savepoint: Option<String>,
-    /// Drop all state and process the input again into the same sinks, from `beginning` or from a timestamp
-    #[arg(long, value_name = "FROM", help_heading = "Checkpoints", conflicts_with = "from_savepoint")]
-    reprocess: Option<Rewind>,
-    /// Allow dropping state that neither other state nor a snapshot can give again
-    #[arg(long, help_heading = "Checkpoints")]
-    allow_dropped_state: bool,
-    /// Do not read sources again to backfill new queries, and do not recompute changed ones
-    #[arg(long, help_heading = "Checkpoints")]
-    from_now: bool,
-    /// Recompute all results of older queries, also over append-only input, and correct their sinks
-    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
-    recompute: bool,
-    /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
-    #[arg(long, value_name = "TABLE", help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
-    refill: Vec<String>,
-    /// This definition has run before: undo what the later ones have done to views and sinks
-    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_savepoint", "reprocess", "from_now"])]
-    undo: bool,
-    /// Continue even if some input is no longer available, such as records that a topic has deleted
-    #[arg(long, help_heading = "Checkpoints")]
-    accept_gap: bool,
-    /// Skip records that a sink or its target permanently rejects
-    #[arg(long, help_heading = "Checkpoints")]
-    skip_refused: bool,
-    /// Take the pipeline over from another server
-    #[arg(long, help_heading = "Checkpoints")]
-    take_over: bool,
-    /// Start without a checkpoint although the targets have rows that the pipeline wrote with another store; they get all rows again
-    #[arg(long, help_heading = "Checkpoints")]
-    write_again: bool,
-    #[command(flatten)]
-    repairs: RepairFlags,
-}
-
-impl FirstStartArguments {
-    pub(super) fn options(&self) -> StartOptions {
-        StartOptions {
-            from_savepoint: self.from_savepoint.clone(),
-            reprocess: self.reprocess.map(|rewind| rewind.to_string()),
-            allow_dropped_state: self.allow_dropped_state,
-            from_now: self.from_now,
-            recompute: self.recompute,
-            refill: self.refill.clone(),
-            undo: self.undo,
-            accept_gap: self.accept_gap,
-            skip_refused: self.skip_refused,
-            skip_record: self.repairs.records(),
-            reset_watermark: self.repairs.resets(),
-            take_over: self.take_over,
-            write_again: self.write_again,
-            shared_sinks: Vec::new(),
-        }
-    }
-}
-
 /// Arguments of `status` without a name, and of `server audit`.
 #[derive(Debug, Args)]
 pub struct ListArguments {
@@ -126,7 +65,7 @@ pub struct StartArguments {
     #[arg(long)]
     restart: bool,
     #[command(flatten)]
-    first_start: FirstStartArguments,
+    first_start: StartFlags,
 }
 
 /// Arguments of `rm`.

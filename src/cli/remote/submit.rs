@@ -4,10 +4,11 @@ use super::client::{Client, ServerArguments};
 use super::effects::{
     dry_run_text, note_effects, note_idle_recompute, note_recomputed, print_wrapped, warn_of_outdated,
 };
-use super::pipelines::{FirstStartArguments, headline};
+use super::pipelines::headline;
 use super::project::{self, Scope};
 use crate::cli::local::definition::{Definition, read};
 use crate::cli::print_note;
+use crate::cli::start_flags::StartFlags;
 use crate::project::manifest::Workers;
 use crate::project::variables::project_of;
 use clap::Args;
@@ -85,7 +86,7 @@ pub struct Deployment {
     #[arg(long, help_heading = "Checkpoints")]
     no_savepoint: bool,
     #[command(flatten)]
-    pub(super) first_start: FirstStartArguments,
+    pub(super) first_start: StartFlags,
 }
 
 /// The files that a submission has looked for on this machine.
@@ -140,7 +141,7 @@ pub fn deploy(
 ) -> Result<()> {
     let LocalFiles { project: project_files, missing } = local;
     let options = arguments.first_start.options();
-    let undo = options.undo || submission.first_start.undo;
+    let undo = submission.first_start.undo;
     let goes_back = undo || options.from_savepoint.is_some();
     let submission = Submission {
         first_start: StartOptions { undo, ..options },

@@ -5,7 +5,6 @@ use crate::cli::local::default_store;
 use crate::cli::local::definition::{Definition, Planned, read};
 use crate::cli::local::plan_format::Format;
 use crate::cli::print_data;
-use crate::cli::repair_flags::RepairFlags;
 use crate::project::digest::digest_of;
 use crate::project::variables::expand;
 use crate::resume::Purpose;
@@ -22,13 +21,14 @@ use highwater_server::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::connections::try_all;
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::inspect::Inspection;
+use highwater_server::definition::ordered_start::OrderedStart;
 use highwater_server::definition::preview::{self, PreviewLimits};
 use highwater_server::definition::project::calls_python;
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::retained_logs::RetainedLog;
 use highwater_sql::Text;
 use highwater_start::inheritance::sink_digests;
-use highwater_start::{StartFrom, StartOptions, Stored, prepare};
+use highwater_start::{StartFrom, Stored, prepare};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -57,29 +57,9 @@ pub struct Arguments {
 pub struct CompareArguments {
     #[command(flatten)]
     inspected: Arguments,
-    /// The savepoint to compare with; else the newest checkpoint
-    #[arg(long, value_name = "NAME|PLACE")]
-    from_savepoint: Option<String>,
     /// As for `run`
     #[arg(long)]
-    allow_dropped_state: bool,
-    /// As for `run`
-    #[arg(long)]
-    from_now: bool,
-    /// As for `run`
-    #[arg(long)]
-    recompute: bool,
-    /// As for `run`
-    #[arg(long, value_name = "TABLE")]
-    refill: Vec<String>,
-    /// As for `run`
-    #[arg(long)]
-    accept_gap: bool,
-    #[command(flatten)]
-    repairs: RepairFlags,
-    /// As for `run`
-    #[arg(long)]
-    undo: bool,
+    ordered_start: OrderedStart,
     /// The pipeline is running, and will be stopped before the change
     #[arg(long)]
     stops_first: bool,
@@ -176,36 +156,28 @@ pub fn try_connections(arguments: &Arguments, connectors: &dyn Connectors) -> Re
 
 /// Compares a definition with the state that it would restore, and prints the result.
 pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Result<()> {
-    let from = arguments.from_savepoint.clone().map_or(StartFrom::Latest, StartFrom::Savepoint);
-    let plan = arguments.inspected.planned(Purpose::of_start(arguments.recompute), &from, connectors)?.plan;
+    let mut options = arguments.ordered_start.options()?;
+    if matches!(options.from, StartFrom::Input(_)) {
+        // The checkpoint still tells which state is dropped, and no source need be asked for its past where all is read again.
+        options.from = StartFrom::Latest;
+        options.from_now = true;
+    }
+    let from = &options.from;
+    let plan = arguments.inspected.planned(Purpose::of_start(options.recompute), from, connectors)?.plan;
     let store = Store::open(
         plan.settings.checkpoint_store.as_ref().unwrap_or(&arguments.inspected.default_store),
         &plan.settings.name,
     )?;
-    let mut stored = Stored::read(&store, &Log::read(&store)?, &from)?;
+    let mut stored = Stored::read(&store, &Log::read(&store)?, from)?;
     // if the stop fails to publish, the start refuses the change, and the server goes back
-    if arguments.stops_first && from == StartFrom::Latest {
+    if arguments.stops_first && *from == StartFrom::Latest {
         stored.assume_published();
     }
-    let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, undo, .. } = *arguments;
-    let refill = arguments.refill.iter().cloned().collect();
-    let repairs = arguments.repairs.repairs();
-    let options = StartOptions {
-        from,
-        from_now,
-        recompute,
-        refill,
-        undo,
-        repairs,
-        accept_gap,
-        drop_state,
-        ..StartOptions::default()
-    };
     let context = Context {
         embedded_broker: std::env::var(BROKER_ENV).ok(),
         clock: Arc::new(SystemClock::default()),
         // An undo tells the shards of a sink apart if it has as many workers as the checkpoint, which a rollback has.
-        workers: stored.checkpoint.as_ref().filter(|_| undo).map_or(1, |manifest| manifest.workers as usize),
+        workers: stored.checkpoint.as_ref().map_or(1, |manifest| manifest.workers as usize),
     };
     let start = prepare(&plan, stored, &options, highwater_start::Purpose::DryRun, &context)?;
     print_json(&DryRun::new(&plan, start))

@@ -155,35 +155,40 @@ fn an_update_deletes_its_key_from_the_former_topic() {
 }
 
 #[test]
-fn only_a_topic_that_can_change_needs_a_step_or_a_warning() {
+fn only_a_topic_that_can_change_needs_a_step_or_is_refused() {
     let topics = Topics::new();
-    let effects = |select: &str| {
+    let has_step = |select: &str| {
         let plan = plan(&routing(&topics, "in.csv", "id", select), &Builtin::default());
-        (
-            plan.steps.iter().any(|step| step.name == "changes for o"),
-            plan.warnings.concat().contains("stays in the former"),
-        )
+        plan.steps.iter().any(|step| step.name == "changes for o")
     };
     let by_key = BY_SIZE.replace("n < 10", "id < 10");
-    assert_eq!(effects(BY_SIZE), (true, false));
-    assert_eq!(effects(&by_key), (false, false));
-    assert_eq!(effects(&BY_SIZE.replace("sums", "s")), (false, true));
-    assert_eq!(effects(&by_key.replace("sums", "s")), (false, false));
+    assert_eq!([BY_SIZE, &by_key, &by_key.replace("sums", "s")].map(has_step), [true, false, false]);
+
+    let appended = routing(&topics, "in.csv", "id", &BY_SIZE.replace("sums", "s"));
+    let planned = |sql: &str| sql::plan(Text { name: "test.sql", sql }, &[], &Builtin::default());
+    refused(planned(&appended), "would stay in the former one");
+    let with_key_fields =
+        appended.replace(", PRIMARY KEY (id) NOT ENFORCED", "").replace("'json'", "'json', 'key.fields' = 'id'");
+    planned(&with_key_fields).unwrap();
 }
 
 #[test]
-fn recomputing_moves_keys_to_their_new_topics() {
+fn an_edit_moves_keys_to_their_new_topics() {
     let topics = Topics::new();
     let folder = folder_with("");
     std::fs::write(folder.path().join("in.csv"), "1,1\n2,7\n3,5\n3,20\n").unwrap();
-    for (limit, flags, last) in [(99, "--workers 2", "b 3 25"), (20, "--workers 2 --recompute", "a 3 5")] {
-        let text = routing(&topics, "in.csv", "id", BY_SIZE)
+    for (limit, size, expected) in [
+        (99, "n < 10", ["a 1 1", "a 2 7", "b 3 25"]),
+        (20, "n < 10", ["a 1 1", "a 2 7", "a 3 5"]),
+        (20, "n < 6", ["a 1 1", "a 3 5", "b 2 7"]),
+    ] {
+        let text = routing(&topics, "in.csv", "id", &BY_SIZE.replace("n < 10", size))
             .replace("GROUP BY", &format!("WHERE n < {limit} GROUP BY"))
             .replace("'tick' = '1 rows'", "'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '100 ms'")
             .replace("'csv'", "'csv', 'scan.follow' = 'true'");
         std::fs::write(folder.path().join("pipeline.sql"), text).unwrap();
-        let mut run = Program::run(folder.path(), flags, None);
-        run.until(|_| topics.content() == ["a 1 1", "a 2 7", last]);
+        let mut run = Program::run(folder.path(), "--workers 2", None);
+        run.until(|_| topics.content() == expected);
         run.stop();
     }
 }

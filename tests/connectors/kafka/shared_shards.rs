@@ -156,9 +156,7 @@ fn an_undo_computes_the_unpublished_rows_of_all_workers_of_a_shard_again() {
     add_lines('b');
     Run::until_killed(command("upper(line)"), "publish.begun@1:kill");
     add_lines('c');
-    let mut undo = command("line");
-    undo.arg("--undo");
-    Run::start(undo).wait_until("the last lines are copied", |_| copies().ends_with(&expected[8..]));
+    Run::start(command("line")).wait_until("the last lines are copied", |_| copies().ends_with(&expected[8..]));
     assert_eq!(copies(), expected);
 }
 

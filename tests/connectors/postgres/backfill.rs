@@ -248,8 +248,7 @@ fn following_the_advice_about_another_target_fills_it() {
         run.stop();
     };
     fills(start("a", &url, "first", ""), "first");
-    warns(start("a", &url, "second", ""), "--recompute corrects it");
-    fills(start("a", &url, "second", "--recompute"), "second");
+    fills(start("a", &url, "second", ""), "second");
 
     sql(&url, "TRUNCATE second");
     let other_address = url.replace("postgres://", "postgresql://");

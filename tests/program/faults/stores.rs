@@ -199,12 +199,6 @@ fn a_savepoint_that_was_moved_starts_a_changed_pipeline() {
     let dropped =
         dropped.lines().filter(|line| !line.starts_with("CREATE TABLE windows")).collect::<Vec<_>>().join("\n");
     let from = ["--from-savepoint", "elsewhere"];
-    fs::write(job.path("pipeline.sql"), &dropped).unwrap();
-    let (code, err) = job.run(&from);
-    assert_eq!(code, 2, "{err}");
-    assert!(err.contains("would be dropped") && err.contains("--allow-dropped-state"), "{err}");
-    assert!(!job.store().join("log/00000000000000000001.json").exists(), "a refusal changes nothing");
-
     fs::write(job.path("pipeline.sql"), format!("{text}{added}")).unwrap();
     let mut run = job.start(&from, &[]);
     run.wait_for("beginning", |_| job.checkpoint().is_some());
@@ -212,11 +206,11 @@ fn a_savepoint_that_was_moved_starts_a_changed_pipeline() {
     assert!(err.contains("state kept") && err.contains("state new"), "{err}");
     see_through(&job, run, 8000, "from a savepoint");
 
-    // and the one with less, once somebody has said that it may
+    // and the one with less
     job.name = crate::support::kafka::unique("smaller");
     let renamed = dropped.replacen(dropped.split('\'').nth(3).unwrap(), &job.name, 1);
     fs::write(job.path("pipeline.sql"), renamed).unwrap();
-    let mut run = job.start(&[&from[..], &["--allow-dropped-state"]].concat(), &[]);
+    let mut run = job.start(&from, &[]);
     run.wait_for("beginning", |_| job.checkpoint().is_some());
     let (code, err) = run.stop();
     assert!(code == 0 && err.contains("state dropped") && err.contains("state kept"), "{code}: {err}");

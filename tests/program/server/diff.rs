@@ -51,15 +51,14 @@ totals: 1 row vanishes, 1 row changes
      who  spent
   ~  ann  105 → 100
   -  eve  2
-note: these are the pipeline's first epochs, so all results are computed from scratch, as --recompute would
-note: after a submission, view \"totals\" holds results of an earlier query";
+";
     assert!(code == 1 && diff.contains(expected), "{diff}{error}");
 
     let dry_run = machine.ask(&["submit", "shop.sql", "--dry-run"]);
-    let backfilled = "new      view \"seen\"\n             is backfilled from table \"orders\"";
-    assert!(dry_run.contains("outdated view \"totals\"") && dry_run.contains(backfilled), "{dry_run}");
+    let backfilled = "is backfilled from table \"orders\"";
+    assert!(dry_run.contains("recomputed view \"totals\"") && dry_run.contains(backfilled), "{dry_run}");
     assert!(!dry_run.contains("step \""), "{dry_run}");
-    machine.submit("shop", &changed, &["--recompute", "--wait"]);
+    machine.submit("shop", &changed, &["--wait"]);
     machine.wait_for_answer("shop", "SELECT * FROM totals ORDER BY who", json!([["ann", 100], ["bob", 20]]));
     produce_texts(&broker.address(), "orders", 2, &ORDERS[..1]);
     machine.wait_for_answer("shop", "SELECT n, spent FROM seen, totals WHERE who = 'ann'", json!([[5, 200]]));
@@ -69,7 +68,7 @@ note: after a submission, view \"totals\" holds results of an earlier query";
     // the epochs before the change would give the old side other totals than it has
     fs::write(machine.path("back.sql"), changed.replace(">= 6", ">= 1")).unwrap();
     machine.ask(&["stop", "shop"]);
-    let (_, back, error) = machine.run(&["show", "diff", "shop", "back.sql", "--recompute"]);
+    let (_, back, error) = machine.run(&["show", "diff", "shop", "back.sql"]);
     assert!(back.contains("~  ann  200 → 205"), "{back}{error}");
 }
 
@@ -86,7 +85,7 @@ fn a_diff_does_not_replay_across_a_reprocess() {
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[227]]));
     machine.ask(&["stop", "shop"]);
     fs::write(machine.path("new.sql"), shop(&source, 6)).unwrap();
-    let (_, diff, error) = machine.run(&["show", "diff", "shop", "new.sql", "--recompute"]);
+    let (_, diff, error) = machine.run(&["show", "diff", "shop", "new.sql"]);
     assert!(diff.contains("~  ann  205 → 200"), "{diff}{error}");
 }
 
@@ -209,7 +208,7 @@ fn only_the_submission_warns_of_outdated_windows() {
     fs::write(machine.path("p.sql"), new).unwrap();
     let (_, _, warnings) = machine.run(&["submit", "p.sql", "--from-now", "--wait"]);
     assert!(warnings.contains("table \"hours\" holds results") && !warnings.contains("copies"), "{warnings}");
-    assert!(warnings.contains("an empty target") && !warnings.contains("--recompute"), "{warnings}");
+    assert!(warnings.contains("--recompute"), "{warnings}");
     assert_eq!(machine.run(&["status"]).2, "");
 }
 

@@ -20,7 +20,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 /// The flags with which a careless operator gets past a refusal, in the order in which they are tried.
-const CONSENTS: [&str; 3] = ["--allow-dropped-state", "--accept-gap", "--from-now"];
+const CONSENTS: [&str; 3] = ["--from-now", "--allow-dropped-state", "--accept-gap"];
 
 struct Trial {
     machine: Machine,

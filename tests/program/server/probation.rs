@@ -12,26 +12,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const RIGHT: &str = "1";
 
-/// Once a version has published rows, undoing its refused ones needs the checkpoint before them. The number of checkpoints that follow
-/// until the refusal ends the run depends on the machine, and by default only three are kept.
-const KEEP_CHECKPOINTS: &str = "SET 'checkpoint_retain' = '1000';";
-
 /// A pipeline on two workers that enters each order into a ledger, which refuses negative amounts, and copies it to a topic.
 struct Shop {
     machine: Machine,
     broker: Broker,
     database: Server,
-    settings: &'static str,
 }
 
 impl Shop {
     fn open() -> Shop {
-        Shop::open_with("")
-    }
-
-    fn open_with(settings: &'static str) -> Shop {
         let broker = broker_with(&[("orders", PARTITIONS), ("copy", PARTITIONS)]);
-        let shop = Shop { machine: Machine::new(&[]), broker, database: Server::start(), settings };
+        let shop = Shop { machine: Machine::new(&[]), broker, database: Server::start() };
         shop.database.sql("CREATE TABLE ledger (id int8, cents int8 CHECK (cents > 0))");
         shop.order(0..4);
         shop.machine.submit("shop", &shop.definition(RIGHT), &["--workers", "2", "--wait"]);
@@ -42,13 +33,12 @@ impl Shop {
     fn definition(&self, cents: &str) -> String {
         let [orders, copy] = ["orders", "copy"].map(|name| topic(&self.broker.address(), name));
         format!(
-            "SET 'checkpoint_interval' = '200 ms'; {}
+            "SET 'checkpoint_interval' = '200 ms';
              CREATE TABLE orders (id BIGINT) WITH ({orders});
              CREATE TABLE copy (id BIGINT) WITH ({copy});
              CREATE TABLE ledger (id BIGINT, cents BIGINT) WITH ({});
              INSERT INTO copy SELECT id FROM orders;
              INSERT INTO ledger SELECT id, {cents} FROM orders;",
-            self.settings,
             table(&self.database.database("postgres"), "ledger")
         )
     }
@@ -122,7 +112,7 @@ fn a_version_whose_first_rows_are_refused_is_rolled_back_and_fails_the_deploymen
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn an_outage_causes_no_rollback_and_a_refusal_after_the_probation_is_undone_by_the_advised_command() {
-    let mut shop = Shop::open_with(KEEP_CHECKPOINTS);
+    let mut shop = Shop::open();
     shop.machine.submit("shop", &shop.definition("CASE WHEN id = 13 THEN -2 ELSE 2 END"), &["--wait"]);
     shop.database.stop();
     shop.order(4..9);
@@ -155,7 +145,7 @@ fn an_outage_causes_no_rollback_and_a_refusal_after_the_probation_is_undone_by_t
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn a_correction_that_inherits_refused_records_is_told_to_go_back_before_their_version() {
-    let shop = Shop::open_with(KEEP_CHECKPOINTS);
+    let shop = Shop::open();
     shop.machine.submit("shop", &shop.definition("CASE WHEN id = 9 THEN -2 ELSE 2 END"), &["--wait"]);
     shop.order(4..8);
     shop.expect_each_once(8);
@@ -201,7 +191,7 @@ fn a_version_that_cannot_be_undone_exactly_fails_and_its_rollback_names_the_outp
     let machine = Machine::new(&[]);
     sql(&url, "INSERT INTO orders VALUES (5)");
     machine.submit("shop", &definition("cents"), &["--wait"]);
-    machine.submit("shop", &definition("cents - 100"), &["--wait", "--allow-dropped-state"]);
+    machine.submit("shop", &definition("cents - 100"), &["--wait", "--from-now"]);
     sql(&url, "INSERT INTO orders VALUES (7)");
     assert_eq!(machine.wait_for_status("shop", "failed")["version"], 2);
 
@@ -270,7 +260,7 @@ fn a_version_that_has_read_the_wrong_database_table_leaves_no_trace() {
 
     for (n, from_savepoint) in [(10, false), (11, true)] {
         expect(&format!("1|{} 2|40", 2 * n));
-        machine.submit("shop", &definition("old_stock"), &["--wait", "--allow-dropped-state"]);
+        machine.submit("shop", &definition("old_stock"), &["--wait", "--from-now"]);
         expect(&format!("1|{} 2|198 3|198", 2 * n));
         database.sql("UPDATE stock SET n = n + 1 WHERE id = 1");
 

@@ -172,8 +172,7 @@ fn a_month_of_commits_is_deployed_as_planned() {
     shop.trade();
 
     work.edit("reports/big_spenders.sql", "count(*)", "sum(cents / 100)");
-    work.expect(&["plan", "--env", "dev"], 2, &["--recompute"]);
-    let plan = work.deploy(&["--recompute", "--rows"], "change big_spenders");
+    let plan = work.deploy(&["--rows"], "change big_spenders");
     assert_eq!(plan["big_spenders"]["dry_run"]["effects"][0]["effect"], "recomputed");
     assert!(plan["big_spenders"]["rows"]["tables"][0]["name"] == "big_spenders", "{}", plan["big_spenders"]);
 
@@ -187,7 +186,7 @@ fn a_month_of_commits_is_deployed_as_planned() {
         &["| `visits` | change | `traffic` |"],
     );
     work.edit("reports/traffic.sql", "CREATE MATERIALIZED VIEW referrers", "CREATE VIEW referrers");
-    work.deploy(&["--allow-dropped-state"], "change traffic, change visits");
+    work.deploy(&[], "change traffic, change visits");
     shop.trade();
 
     // The same holds for a view, and no flag overrides it.
@@ -275,7 +274,7 @@ fn the_readers_of_a_recomputed_append_only_view_are_reprocessed() {
     // Only the readers of the changed column start over, and only as far as the views are append-only.
     let flags = ["--recompute", "--reprocess-readers"];
     work.edit("staged.sql", "n * 10", "n * 100");
-    work.expect(&["apply", "--recompute"], 2, &["--reprocess-readers", "refused for amounts, total"]);
+    work.expect(&["apply"], 2, &["--reprocess-readers", "refused for amounts, total"]);
     work.deploy(&flags, "change staged, change amounts, change total");
     machine.append(10..11);
     expect(11, 5500);
@@ -286,7 +285,7 @@ fn the_readers_of_a_recomputed_append_only_view_are_reprocessed() {
 
     // An edit that keeps the old rows concerns no reader until it is recomputed.
     work.edit("staged.sql", "n >= 9", "n >= 0");
-    work.deploy(&[], "change staged");
+    work.deploy(&["--from-now"], "change staged");
     work.deploy(&flags, "change staged, change amounts, change counted, change total");
     expect(11, 5500);
 

@@ -279,15 +279,18 @@ fn the_reader_of_an_append_only_view_fails_rather_than_keep_replaced_rows() {
     // A new column is NULL in the earlier rows, which must not count as new when it is filled.
     let widened = recent("n", "n + 7 AS added, n + 1");
     fs::write(machine.path("widened.sql"), &widened).unwrap();
-    let dry_run = machine.ask(&["submit", "widened.sql", "--name", "up", "--dry-run"]);
+    let dry_run = machine.ask(&["submit", "widened.sql", "--name", "up", "--dry-run", "--from-now"]);
     assert!(dry_run.contains("outdated view \"sums\""), "{dry_run}");
-    machine.submit("up", &widened, &["--wait"]);
+    machine.submit("up", &widened, &["--wait", "--from-now"]);
     send(6..7, 21);
 
     // The reader keeps the rows that expire, and notices neither another column's recomputation nor an edit without one.
     machine.submit("up", &recent("n", "n + 7 AS added, n + 2"), &["--wait", "--recompute"]);
     send(20..21, 41);
-    machine.submit("up", &recent("2 * n", "n + 2"), &["--wait"]);
+    fs::write(machine.path("up.sql"), recent("2 * n", "n + 2")).unwrap();
+    let (code, _, error) = machine.run(&["submit", "up.sql"]);
+    assert!(code == 2 && error.contains("pipeline 'down' cannot take back"), "{error}");
+    machine.submit("up", &recent("2 * n", "n + 2"), &["--wait", "--from-now"]);
     send(21..22, 83);
 
     machine.submit("up", &recent("2 * n", "n + 2"), &["--wait", "--recompute"]);

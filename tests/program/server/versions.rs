@@ -202,14 +202,14 @@ fn another_topic_is_refused_until_its_positions_may_be_dropped() {
         code == 2 && error.contains("names topic \"production\", but") && error.contains("has read topic \"staging\""),
         "{error}"
     );
-    machine.ask(&["submit", "job.sql", "--allow-dropped-state", "--wait"]);
+    machine.ask(&["submit", "job.sql", "--from-now", "--wait"]);
     send("staging", "s2");
     machine.wait_for_answer("job", all, json!([["p1", 1], ["s1", 1]]));
 
     // adding a topic needs no flag; removing one keeps the offsets of the other
     machine.submit("job", &reading("production;staging"), &["--wait"]);
     machine.wait_for_answer("job", all, json!([["p1", 1], ["s1", 2], ["s2", 1]]));
-    machine.submit("job", &reading("staging"), &["--allow-dropped-state", "--wait"]);
+    machine.submit("job", &reading("staging"), &["--from-now", "--wait"]);
     send("production", "p2");
     send("staging", "s3");
     machine.wait_for_answer("job", all, json!([["p1", 1], ["s1", 2], ["s2", 1], ["s3", 1]]));

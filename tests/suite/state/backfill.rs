@@ -1,6 +1,7 @@
 //! Queries that are added to a pipeline or changed in it, against a run that has had them from the beginning.
 
 mod edits;
+mod fresh_results;
 mod handover;
 mod keyed_sinks;
 mod open_windows;
@@ -449,7 +450,7 @@ fn closed_windows_reach_a_new_table_and_the_old_one_gets_each_once() {
 }
 
 #[test]
-fn a_step_behind_a_changed_filter_keeps_its_rows_until_it_is_computed_again() {
+fn a_filter_that_is_changed_from_now_leaves_the_rows_until_they_are_computed_again() {
     let above = |least: i64| format!("SELECT user_id, count(*) FROM events WHERE amount > {least} GROUP BY user_id");
     for is_keyed in [true, false] {
         let mut world = World::new();
@@ -457,7 +458,7 @@ fn a_step_behind_a_changed_filter_keeps_its_rows_until_it_is_computed_again() {
             |least| if is_keyed { keyed("t", &above(least)) } else { format!("INSERT INTO log {};", above(least)) };
         let rows = |world: &World| if is_keyed { world.tables["t"].rows() } else { net_rows(&world.log.batches()) };
         world.run(&statements(0), StartOptions::default(), &[(1, 1), (2, 1), (2, 9)]).stop();
-        world.run(&statements(5), StartOptions::default(), &[(2, 9), (3, 1)]).stop();
+        world.run(&statements(5), with(|options| options.from_now = true), &[(2, 9), (3, 1)]).stop();
         assert_eq!(rows(&world), ["1 1", "2 3"]);
         world.run(&statements(5), with(|options| options.recompute = true), &[(4, 9)]).stop();
         assert_eq!(rows(&world), ["2 2", "4 1"]);
@@ -575,11 +576,11 @@ fn a_folder_or_lake_table_that_was_moved_gets_no_row_twice() {
         let write = |name: &str, path: &str| format!("{} INSERT INTO {name} {query};", declare(name, path));
         world.run(&write("a", "x"), StartOptions::default(), &[(1, 1)]).stop();
         fs::rename(folder.join("x"), folder.join("y")).unwrap();
-        for (name, recompute) in [("b", false)].into_iter().chain((query == TOTALS).then_some(("a", true))) {
-            let error = world.start(&write(name, "y"), with(|options| options.recompute = recompute)).error();
+        for name in ["b"].into_iter().chain((query == TOTALS).then_some("a")) {
+            let error = world.start(&write(name, "y"), StartOptions::default()).error();
             assert!(error.to_string().contains("may get rows twice"), "{options}: {error}");
         }
-        world.run(&write("a", "y"), StartOptions::default(), &[(1, 2)]).stop();
+        world.run(&write("a", "y"), with(|options| options.from_now = true), &[(1, 2)]).stop();
         world.run(&write("b", "y"), StartOptions::default(), &[(2, 3)]).stop();
         let read = "CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM written;";
         assert_eq!(Run::start(&(declare("written", "y") + read), 1, None).finish(), world.fresh(query), "{options}");
@@ -606,21 +607,6 @@ fn a_moved_folder_has_rows_whatever_its_partitions_are() {
         let error = world.start(&write("b", partitions[1]), StartOptions::default()).error();
         assert!(error.to_string().contains("may get rows twice"), "{partitions:?}: {error}");
     }
-}
-
-#[test]
-fn the_refusal_of_a_renamed_source_says_that_its_rows_would_come_twice() {
-    let mut world = World::new();
-    let path = world.folder.path().join("events.csv").display().to_string();
-    let read = |name: &str| {
-        format!(
-            "{COPY} CREATE TABLE {name} (k BIGINT, v BIGINT, n BIGINT) WITH ('connector' = 'file', 'path' = '{path}', 'format' = 'csv', 'scan.follow' = 'true');
-             INSERT INTO log SELECT k, v FROM {name};"
-        )
-    };
-    world.run(&read("a"), StartOptions::default(), &[(1, 1)]).stop();
-    let error = world.start(&read("b"), StartOptions::default()).error();
-    assert!(error.advice().is_some_and(|advice| advice.contains("written twice")), "{error}");
 }
 
 #[test]
@@ -1086,9 +1072,7 @@ fn a_changelog_has_each_row_once_when_it_comes_to_share_another_state() {
     for statements in [both("events e WHERE amount < 50", "events WHERE amount < 50"), both("events e", "events")] {
         world.run(&statements, StartOptions::default(), &[(1, 1)]).stop();
     }
-    let error = world.start(&both("events", "events"), StartOptions::default()).error().to_string();
-    assert!(error.contains("would be dropped"), "{error}");
-    world.run(&both("events", "events"), with(|options| options.drop_state = true), &[(1, 1)]).stop();
+    world.run(&both("events", "events"), StartOptions::default(), &[(1, 1)]).stop();
     assert_eq!(net_rows(&world.log.batches()), ["1 3"]);
 }
 
@@ -1110,14 +1094,12 @@ fn edits_that_plans_do_not_print_are_computed_again() {
 }
 
 #[test]
-fn a_view_that_leaves_a_shared_state_loses_its_results_only_if_state_may_be_dropped() {
+fn a_view_that_leaves_a_shared_state_from_now_begins_without_results() {
     let mut world = World::new();
     let with_query = |query| format!("{}{}", keyed("t", TOTALS), view("v", query));
     world.run(&with_query(TOTALS), StartOptions::default(), &[(1, 10), (2, 20)]).stop();
     let changed = with_query("SELECT user_id, sum(amount) AS spent FROM events WHERE amount > 1 GROUP BY user_id");
-    let error = world.start(&changed, with(|options| options.from_now = true)).error().to_string();
-    assert!(error.starts_with("view \"v\" would lose its results so far"), "{error}");
-    let run = world.run(&changed, with(|options| (options.from_now, options.drop_state) = (true, true)), &[(1, 4)]);
+    let run = world.run(&changed, with(|options| options.from_now = true), &[(1, 4)]);
     run.wait_until("the new group alone", || rows_of_view(&run, "v") == ["1 4"]);
     run.stop();
     assert_eq!(world.tables["t"].rows(), ["1 14", "2 20"]);

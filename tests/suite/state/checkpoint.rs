@@ -74,6 +74,7 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
             input: None,
             table: "words".into(),
             reached: Watermark::NONE,
+            earlier: Vec::new(),
             splits: vec![SplitState {
                 number: 0,
                 start: SplitStart { name: "words-0".into(), position: Some(epoch) },
@@ -92,6 +93,7 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
         sink_keys: Default::default(),
         recent_keys: Default::default(),
         appended: Default::default(),
+        earlier_versions: Vec::new(),
         targets: Default::default(),
         choices: None,
         revision: None,

@@ -17,7 +17,7 @@ use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::{Fault, Faults, Operation, Store};
 use highwater_checkpoint::sweep::sweep;
 use highwater_plan::{Interval, Tick, WEIGHT};
-use highwater_runtime::{Environment, Maintenance, start_with};
+use highwater_runtime::{Environment, Maintenance, StartOptions, start_with};
 use highwater_testkit::depth;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -49,6 +49,7 @@ enum Edit {
 /// A query, and the edits that were made to it and its tables.
 #[derive(Clone, Default)]
 struct Definition {
+    is_from_now: bool,
     settings: String,
     template: String,
     is_reordered: bool,
@@ -218,6 +219,7 @@ impl Pipeline {
                 merge_every: rng.random_range(2..5),
                 ..Maintenance::default()
             },
+            start_options: StartOptions { from_now: definition.is_from_now, ..StartOptions::default() },
             ..Environment::new(Arc::new(SystemClock::default()))
         };
         let workers = Workers::Threads(rng.random_range(1..4));
@@ -343,7 +345,7 @@ edits_keep_state! {
 }
 
 #[test]
-fn an_added_aggregate_counts_from_the_edit() {
+fn an_aggregate_that_is_added_from_now_counts_from_the_edit() {
     let query = |added: &str| {
         let template = format!("SELECT a, b, {added} AS v, sum(x) AS w, 0 AS extra FROM t GROUP BY a, b");
         Definition { template, ..Definition::default() }
@@ -353,7 +355,8 @@ fn an_added_aggregate_counts_from_the_edit() {
         pipeline.run(&query("0"), 5, NEVER, rng);
         let read = newest_manifest(&pipeline.outside.store()).unwrap().sources[0].splits[0].start.position.unwrap();
         let expected = pipeline.fresh(&query(&format!("count(y) FILTER (WHERE id >= {read})")), rng);
-        assert_same(&pipeline.finish(&query("count(y)"), rng), &expected, "an added count");
+        let added = Definition { is_from_now: true, ..query("count(y)") };
+        assert_same(&pipeline.finish(&added, rng), &expected, "an added count");
     });
 }
 
@@ -369,6 +372,6 @@ fn a_ranking_with_ties_is_not_migrated_if_its_reader_keeps_the_old_rows() {
         pipeline.run(&definition, 2, NEVER, rng);
         definition.apply(Edit::Remove);
         let error = format!("{:?}", pipeline.try_run(&definition, NEVER, NEVER, rng).unwrap_err());
-        assert!(error.contains("--allow-dropped-state"), "{error}");
+        assert!(error.contains("--from-now"), "{error}");
     });
 }

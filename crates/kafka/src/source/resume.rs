@@ -144,7 +144,7 @@ pub(super) fn recreated() -> Error {
 
 fn topic_deleted() -> Error {
     Error::unavailable("it was read before, and is gone")
-        .help("restore it. To continue without its unread records, either create it again and start with --accept-gap or remove it from 'topic' and start with --allow-dropped-state")
+        .help("restore it. To continue without its unread records, either create it again and start with --accept-gap or remove it from 'topic' and start with --from-now")
 }
 
 #[cfg(test)]

@@ -142,17 +142,17 @@ impl Trace {
     }
 
     fn of_source(source: &SourceStep, schema: &Schema, encoder: &mut Encoder) -> Trace {
-        let declared = |name: &str| node("column", [source.table.as_str(), name]);
+        let declared = |name: &str| node("column", [source.identity(), name]);
         let read = source.source.schema();
         let mut columns: Vec<String> = read.fields().iter().map(|field| declared(field.name())).collect();
-        columns.push(node("clock", [&source.table]));
+        columns.push(node("clock", [source.identity()]));
         let scope = Scope { columns: &columns, schema: &read };
         let columns = schema.fields().iter().enumerate().map(|(n, field)| match source.columns.get(n) {
             Some(value) if value.is_volatile() => node(&declared(field.name()), [encoder.expr(value, scope)]),
             Some(value) if !Position::is_column(field.name()) => encoder.expr(value, scope),
             _ => declared(field.name()),
         });
-        let table = Trace::starting_at(&source.table, columns.collect());
+        let table = Trace::starting_at(source.identity(), columns.collect());
         table.after("source", [node("values", source.source.digest()), node("format", &source.format_options)])
     }
 

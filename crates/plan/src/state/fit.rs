@@ -5,7 +5,7 @@
 
 use super::operators::{Kind, Layout};
 use super::{Derivation, StateColumn, StateDescriptor, is_widening};
-use crate::{Action, Step};
+use crate::{Action, JoinScope, Step};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -183,20 +183,32 @@ impl Mapping<'_> {
 
     fn has_enough_columns(&self) -> bool {
         let is_complete = self.columns.iter().all(Option::is_some);
+        let lacks_only_nullable = || {
+            let mut columns = self.planned.columns.iter().zip(&self.columns);
+            self.pairs().next().is_some() && columns.all(|(column, from)| from.is_some() || column.nullable)
+        };
         match self.kind {
             Kind::Upsert => true,
-            Kind::CollectionInput if self.fills_with_null => {
-                let mut columns = self.planned.columns.iter().zip(&self.columns);
-                self.pairs().next().is_some() && columns.all(|(column, from)| from.is_some() || column.nullable)
-            }
+            Kind::CollectionInput if self.fills_with_null => lacks_only_nullable(),
             Kind::Aggregate | Kind::OpenWindows => {
                 let calls = &self.columns[self.planned.key.len()..];
                 let has_only_keys = calls.is_empty() && self.stored.columns.len() == self.stored.key.len();
                 // an aggregate that began empty would get retractions of rows that it has never counted
                 (has_only_keys || calls.iter().any(Option::is_some)) && (is_complete || !self.planned.retracts)
             }
-            _ => is_complete || self.stores_only_keys(),
+            _ => is_complete || self.stores_only_keys() || (self.holds_waiting_rows() && lacks_only_nullable()),
         }
+    }
+
+    /// True if the rows only wait in the step until the watermark has passed them, and are never retracted.
+    fn holds_waiting_rows(&self) -> bool {
+        let waits = match &self.step.action {
+            Action::OverTime(_) | Action::Rank(_) | Action::AssignSessions(_) => true,
+            Action::Earliest(spec) => spec.time.is_some(),
+            Action::Join(join) => matches!(join.scope, JoinScope::InWindows(_) | JoinScope::Interval(_)),
+            _ => false,
+        };
+        waits && !self.planned.retracts && !self.stored.retracts
     }
 
     fn stores_only_keys(&self) -> bool {

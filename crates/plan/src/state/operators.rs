@@ -354,7 +354,7 @@ operators! {
         Upsert = Format { name: "upsert", layout: Mapped, undescribed: 2, upgrades: &[Upgrade::Backfilled] },
         Action::Upsert { key, .. } => Declaration {
             columns: Columns::Output(key),
-            parameters: Box::new(move |_, _| vec![optional(copies::source_of(plan, id).map(|source| &source.table))]),
+            parameters: Box::new(move |_, _| vec![optional(copies::source_of(plan, id).map(crate::SourceStep::identity))]),
             tables: Tables::all(Block::key(0))
                 .except(tables::ROWS, Block { content: Content::NamedRows, ..Block::rows(0) })
                 .except(tables::UNTRACKED, None),

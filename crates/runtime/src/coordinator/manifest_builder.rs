@@ -18,6 +18,7 @@ use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::SplitStart;
 use highwater_core::time::{Epoch, Report, Watermark};
 use highwater_plan::{Emit, LeavingOut, Plan, Step, StepId};
+use highwater_start::backfill::open_input::PositionHistory;
 use highwater_start::beginning::{Beginning, describe_sink_keys};
 use highwater_start::captions::describe_steps;
 use highwater_start::inheritance::Inheritance;
@@ -49,6 +50,9 @@ pub(super) struct ManifestBuilder {
     inputs: BTreeMap<u32, Option<String>>,
     /// For each source, the highest watermark of the splits that have ended.
     reached: BTreeMap<u32, Watermark>,
+    /// The earlier positions of the sources that keep some.
+    histories: BTreeMap<u32, PositionHistory>,
+    earlier_versions: Vec<String>,
     /// The tables whose watermarks the start has lowered, until their first epoch records that.
     lowered: BTreeMap<String, Watermark>,
     names: SplitNames,
@@ -111,6 +115,11 @@ impl ManifestBuilder {
             sources: plan.sources().map(|(id, source)| (id as u32, (source.table.clone(), BTreeMap::new()))).collect(),
             inputs: plan.sources().map(|(id, step)| (id as u32, step.source.input())).collect(),
             reached: plan.sources().map(|(id, source)| (id as u32, beginning.reached(&source.table))).collect(),
+            histories: plan
+                .sources()
+                .filter_map(|(id, _)| Some((id as u32, PositionHistory::new(plan, id)?)))
+                .collect(),
+            earlier_versions: beginning.earlier_versions.clone(),
             lowered: beginning.lowered_tables.clone(),
             names,
             sinks: BTreeMap::new(),
@@ -159,6 +168,11 @@ impl ManifestBuilder {
         }
         for (table, splits) in self.sources.values_mut() {
             *splits = beginning.splits_of(table).iter().map(|split| (split.number, split.clone())).collect();
+        }
+        for (id, history) in &mut self.histories {
+            let mut saved = beginning.manifest.iter().flat_map(|manifest| &manifest.sources);
+            let saved = saved.find(|saved| saved.table == self.sources[id].0);
+            history.earlier = saved.map(|saved| saved.earlier.clone()).unwrap_or_default();
         }
 
         // Rows are counted from a change of the query or of its input on.
@@ -219,6 +233,9 @@ impl ManifestBuilder {
             return None;
         }
 
+        for (id, history) in &mut self.histories {
+            history.record(self.sources[id].1.values(), self.reached[id]);
+        }
         self.forget_splits();
         self.prune();
         let with_rows = self.count_new_rows(wall);
@@ -393,6 +410,7 @@ impl ManifestBuilder {
             input: self.inputs[id].clone(),
             splits: splits.values().cloned().collect(),
             reached: self.reached[id],
+            earlier: self.histories.get(id).map(|history| history.earlier.clone()).unwrap_or_default(),
         });
         let steps: Vec<StepState> = self.steps.iter().map(|(_, state)| state.clone()).collect();
         Manifest {
@@ -415,6 +433,7 @@ impl ManifestBuilder {
             sink_keys: self.sink_keys.clone(),
             recent_keys: self.recent_keys.clone(),
             appended: self.appended.clone(),
+            earlier_versions: self.earlier_versions.clone(),
             choices: Some(self.choices.clone()),
             revision: None,
             follower: None,

@@ -22,6 +22,8 @@ use highwater_start::backfill::roles::{KeyRecord, LogRole};
 use highwater_start::backfill::sink_keys::KeyedSink;
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use timely::dataflow::channels::pact::DistributorPact;
 use timely::dataflow::operators::Concatenate;
 
@@ -37,7 +39,8 @@ impl<'scope> Dataflow<'scope, '_> {
             // The keys from before a takeover are those of the former query. A log that goes on needs them.
             self.drop_rows_of_primary(id);
         }
-        let mut entries = self.log_entries(&sink, &role);
+        let is_full = Arc::new(AtomicBool::new(false));
+        let mut entries = self.log_entries(&sink, &role, Arc::clone(&is_full));
         if let Some(keys) = role.copied {
             entries = self.scope.concatenate([self.former_keys(keys, site.clone()), entries]);
         }
@@ -46,7 +49,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let router = router(&route, &site.input, &site).by_partitions_of(None);
         let rows = coalesce(entries, &route, &site.input, &site);
         let room = is_recent.then_some(RECENT_KEYS_MAX);
-        let writer = LogWriter { room, ..self.log_writer(id, role.name.clone(), log, checkpoints) };
+        let writer = LogWriter { room, is_full, ..self.log_writer(id, role.name.clone(), log, checkpoints) };
         let operator =
             StepOperator { operator: Box::new(OneInput(Box::new(writer))), inputs: vec![sink.entry_schema()] };
         let mut state = OperatorState::new(id, operator, true, self.local);
@@ -80,13 +83,22 @@ impl<'scope> Dataflow<'scope, '_> {
         };
         let affordable = self.local.budget.epoch_bytes() as usize / 2 / self.plan.sinks().count();
         let bytes_max = checkpoints.maintenance.part_bytes.min(affordable.max(PART_BYTES_MIN));
-        LogWriter { log, bytes_max, room: None, write_part: Box::new(write_part), open_epoch: self.local.first_epoch() }
+        let write_part = Box::new(write_part);
+        LogWriter {
+            log,
+            bytes_max,
+            room: None,
+            is_full: Arc::default(),
+            write_part,
+            open_epoch: self.local.first_epoch(),
+        }
     }
 
-    /// The entries for the log of `sink`.
-    fn log_entries(&mut self, sink: &KeyedSink, role: &LogRole) -> Rows<'scope> {
+    /// The entries for the log of `sink`, until that `is_full`.
+    fn log_entries(&mut self, sink: &KeyedSink, role: &LogRole, is_full: Arc<AtomicBool>) -> Rows<'scope> {
         let site = Site { input: with_weight(&self.plan.steps[sink.input()].schema), ..self.uncounted_site(sink.id) };
-        let keys = ProjectKeys(sink.key.iter().copied().chain([site.input.fields().len() - 1]).collect());
+        let columns = sink.key.iter().copied().chain([site.input.fields().len() - 1]).collect();
+        let keys = ProjectKeys { columns, is_full };
         if role.sums_weights {
             let rows = self.output(sink.query());
             let rows = if role.is_new { rows } else { drop_replayed(rows, self.local.first_epoch()) };
@@ -105,12 +117,18 @@ impl<'scope> Dataflow<'scope, '_> {
     }
 }
 
-/// Keeps these columns: the key and the weight.
-struct ProjectKeys(Vec<usize>);
+/// Makes the entries of a log that is not full.
+struct ProjectKeys {
+    /// The key and the weight.
+    columns: Vec<usize>,
+    is_full: Arc<AtomicBool>,
+}
 
 impl Operator for ProjectKeys {
     fn on_batch(&mut self, changes: Batch, out: &mut Output) -> Result<()> {
-        out.push(changes.project(&self.0).map_err(from_arrow)?);
+        if !self.is_full.load(Ordering::Relaxed) {
+            out.push(changes.project(&self.columns).map_err(from_arrow)?);
+        }
         Ok(())
     }
 }

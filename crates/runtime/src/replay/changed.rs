@@ -58,7 +58,7 @@ impl ChangedReplay {
         recorded.expect_no_reset()?;
         let checkpoint = recorded.checkpoint.clone().map_or_else(|| newest_checkpoint(store), Ok)?;
         let mut notes = Vec::new();
-        let Start { decision, mut beginning, refusal, unchecked, .. } =
+        let Start { decision, mut beginning, refusal, unchecked, renamed_sources, .. } =
             prepare_change(&plan, store, &checkpoint, change, &mut notes, context)?;
         match refusal {
             Some(refusal) if recorded.checkpoint.is_some() => return Err(refusal),
@@ -66,9 +66,11 @@ impl ChangedReplay {
             None => {}
         }
         notes.extend(unchecked.iter().map(|question| format!("not checked: {question}")));
+        recorded.rename_tables(&renamed_sources);
         lower_steps(&plan, &mut beginning, recorded.bindings[0].lowered_watermarks());
         let manifest = beginning.manifest.as_ref().ok_or_else(|| Error::internal("a diff has no checkpoint"))?;
-        remove_former_splits(&mut recorded, &checkpoint.sources, manifest);
+        let stored = checkpoint.sources.iter().filter(|saved| !renamed_sources.contains_key(&saved.table));
+        remove_former_splits(&mut recorded, stored, manifest);
 
         let mut needed_scans = BTreeMap::new();
         for (_, step) in plan.sources() {
@@ -133,8 +135,8 @@ impl ChangedReplay {
     }
 }
 
-/// Prepares the start from `checkpoint`. A diff loses nothing, so where that needs `--allow-dropped-state`, it adds a note and goes on with
-/// the flag.
+/// Prepares the start from `checkpoint`. A diff loses nothing, so where that is refused for the state that it would drop, it adds a note
+/// and goes on.
 fn prepare_change(
     plan: &Plan,
     store: &Store,
@@ -159,11 +161,10 @@ fn prepare_change(
     }
 
     let with_flag = prepare_with(BackfillOptions { drop_state: true, ..options }, Purpose::Diff)?;
-    if !start.decision.dropped.is_empty() {
-        notes.push(format!("the change needs --allow-dropped-state, for {}", start.decision.dropped.join(", ")));
-    } else if with_flag.refusal.is_none() {
-        notes.push("the change needs --allow-dropped-state".to_owned());
+    if with_flag.refusal.is_some() {
+        return Ok(start);
     }
+    notes.extend(start.refusal.map(|refusal| format!("a submission would be refused: {refusal}")));
     Ok(with_flag)
 }
 
@@ -180,7 +181,11 @@ fn scan_reason(step: &SourceStep, saved: Option<&SourceState>, decision: &Decisi
 }
 
 /// Removes the splits from `recorded` that are among the `stored` ones, but that the new definition has not `kept`.
-fn remove_former_splits(recorded: &mut RecordedEpochs, stored: &[SourceState], kept: &Manifest) {
+fn remove_former_splits<'a>(
+    recorded: &mut RecordedEpochs,
+    stored: impl Iterator<Item = &'a SourceState>,
+    kept: &Manifest,
+) {
     for source in stored {
         let kept = kept.sources.iter().filter(|kept| kept.table == source.table).flat_map(|kept| &kept.splits);
         let kept: BTreeSet<u32> = kept.map(|split| split.number).collect();

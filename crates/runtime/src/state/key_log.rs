@@ -23,6 +23,7 @@ use highwater_start::backfill::sink_keys::KeyedSink;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Name of the table in a delta.
 const TABLE: &str = "keys";
@@ -115,6 +116,8 @@ pub(crate) struct LogWriter {
     pub bytes_max: usize,
     /// In a log of recent keys, the number of entries that may still be stored.
     pub room: Option<u64>,
+    /// Set when no room is left, so that no further keys are sent to the log.
+    pub is_full: Arc<AtomicBool>,
     /// Stores a table as a part, for the checkpoint at or after an epoch.
     pub write_part: Box<dyn FnMut(Table, Epoch) -> Result<()> + Send>,
     /// The epoch after the last complete one, and at least the first of the run.
@@ -135,6 +138,7 @@ impl LogWriter {
 
     fn table_to_store(&mut self, entries: Batch) -> Option<Table> {
         self.room = self.room.map(|room| room.saturating_sub(entries.num_rows() as u64));
+        self.is_full.store(self.room == Some(0), Ordering::Relaxed);
         let name = if self.room == Some(0) { LAST_RECENT_KEYS } else { TABLE };
         (entries.num_rows() > 0).then(|| Table::new(name, entries, self.log.key()))
     }

@@ -20,7 +20,9 @@ use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::Action;
 use highwater_plan::operator::Output;
+use highwater_start::backfill::roles::PastMark;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use timely::dataflow::Stream;
@@ -52,8 +54,11 @@ pub fn stateful<'scope>(
 
     builder.build(move |capabilities| {
         // A prelude has results before any message has come.
-        output.held = capabilities.into_iter().next();
+        let mut capabilities = capabilities.into_iter();
+        output.held = capabilities.next();
         output.release_before(step.unfinished_rows());
+        deltas.held = capabilities.next();
+        deltas.release_before(step.unfinished_deltas());
         move |frontiers| {
             let _busy = site.busy();
             for (port, input) in inputs.iter_mut().enumerate() {
@@ -86,6 +91,8 @@ pub struct StatefulStep {
     checkpointer: Option<StepCheckpointer>,
     watermarks: Watermarks,
     prelude: Prelude,
+    /// The watermarks that its past ends at, by their epochs.
+    past_marks: BTreeMap<Epoch, PastMark>,
     /// The time of the next round, while restored rows are replayed.
     replay_round: Option<Epoch>,
     /// The first epoch of the run. Earlier ones carry restored rows and backfills.
@@ -161,10 +168,16 @@ impl StatefulStep {
             // The last epoch of the past brings the restored watermark, so it has to end even if it has no input.
             Prelude::Repetition(_) => _ = stash.of(first - 1),
         }
+        // Of a step that repeats its past, only the second operator has one.
+        let backfill = site.local.backfill();
+        let has_past = backfill.repeated.contains(&site.id) == matches!(prelude, Prelude::Repetition(_));
+        let past_marks = if has_past { backfill.past_marks_of(site.id, first) } else { BTreeMap::new() };
+        past_marks.keys().for_each(|epoch| _ = stash.of(*epoch));
         StatefulStep {
             state,
             checkpointer,
             prelude,
+            past_marks,
             replay_round,
             first,
             published_times,
@@ -347,6 +360,11 @@ impl StatefulStep {
 
         let before = self.mark;
         self.mark = self.watermarks.complete(reports.drain(..));
+        if let Some((end, PastMark { limit, is_exact })) = self.past_marks.range(epoch..).next() {
+            let mark = if *is_exact && *end == epoch { *limit } else { self.mark.min(*limit) };
+            self.mark = mark.max(before);
+            self.watermarks = std::mem::take(&mut self.watermarks).from(self.mark);
+        }
         if let Prelude::Repetition(last) = self.prelude {
             self.mark = if epoch + 1 == self.first { last } else { self.mark.min(last) };
         }

@@ -3,9 +3,10 @@
 use super::log_relay::LogRelay;
 use super::process::Process;
 use crate::child::ChildEnvironment;
-use crate::cluster::record::{Definition, Deployment, FirstStart, Member, Name};
+use crate::cluster::record::{Definition, Deployment, Member, Name};
 use crate::cluster::state::{Attempt, Pipeline};
 use crate::definition::inspect::Draft;
+use crate::definition::ordered_start::OrderedStart;
 use crate::node::output::Output;
 use crate::node::{Notification, Server, cannot, program, settings};
 use crate::shared_views::Sharing;
@@ -59,15 +60,10 @@ impl Server {
             // another node may still be fetching the project
             command.args(project.map(|_| "--connect-timeout=5m"));
         }
-        if let Some(options) = spec.first_start.as_ref().filter(|_| open.first) {
-            add_first_start(&mut command, options);
-        }
-        command.args(
-            pipeline
-                .pending_upgrade(open.checkpoint)
-                .is_some_and(|upgrade| upgrade.savepoint && pipeline.is_current(open))
-                .then_some("--save-first"),
-        );
+        let first_start = spec.first_start.clone().filter(|_| open.first).unwrap_or_default();
+        let upgrade = pipeline.pending_upgrade(open.checkpoint);
+        let saves_first = upgrade.is_some_and(|upgrade| upgrade.savepoint && pipeline.is_current(open));
+        command.arg(OrderedStart { first_start, saves_first }.argument());
         command.envs(self.memory_variables(pipeline, open.version).into_iter().flatten());
         let upstreams = Upstreams {
             shapes: definition.upstream_shapes(),
@@ -152,23 +148,6 @@ impl Server {
         command.env(SECRET_ENV, secret.to_hex().as_str());
         Ok(())
     }
-}
-
-/// Adds the options that hold until the pipeline has a checkpoint of its own.
-fn add_first_start(command: &mut Command, options: &FirstStart) {
-    command.args(options.from_savepoint.iter().map(|place| format!("--from-savepoint={place}")));
-    command.args(options.reprocess.map(|rewind| format!("--reprocess={rewind}")));
-    command.args(options.allow_dropped_state.then_some("--allow-dropped-state"));
-    command.args(options.from_now.then_some("--from-now"));
-    command.args(options.recompute.then_some("--recompute"));
-    command.args(options.refill.iter().map(|table| format!("--refill={table}")));
-    command.args(options.undo.then_some("--undo"));
-    command.args(options.accept_gap.then_some("--accept-gap"));
-    command.args(options.skip_refused.then_some("--skip-refused"));
-    command.args(options.repair_flags());
-    command.args(options.take_over.then_some("--take-over"));
-    command.args(options.write_again.then_some("--write-again"));
-    command.args(options.shared_sinks.iter().map(|table| format!("--shared-sink={table}")));
 }
 
 pub(crate) fn definition_of(pipeline: &Pipeline, version: u64) -> Result<&Definition> {

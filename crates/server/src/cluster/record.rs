@@ -689,12 +689,6 @@ pub struct FirstStart {
 }
 
 impl FirstStart {
-    /// The flags for its skipped records and reset watermarks.
-    pub(crate) fn repair_flags(&self) -> impl Iterator<Item = String> {
-        let skips = self.skip_record.iter().map(|record| format!("--skip-record={record}"));
-        skips.chain(self.reset_watermark.iter().map(|table| format!("--reset-watermark={table}")))
-    }
-
     /// Its repairs in words; none if it has none.
     pub(crate) fn describe_repairs(&self) -> Option<String> {
         let skips = self.skip_record.iter().map(|record| format!("skip record {record}"));

@@ -410,7 +410,11 @@ impl Pipeline {
         let previous = upgrade?.previous?;
         let undo = || FirstStart { key: format!("undo-{}", recorded.record), undo: true, ..FirstStart::default() };
         let first_start = last.is_undone.then(undo);
-        let is_given_up = !last.restart || tries.into_iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX;
+        // A version that a user has gone back to has worked, so its retries are those of an outage.
+        let is_return = recorded.spec.version < previous.version
+            || recorded.spec.first_start.as_ref().is_some_and(|options| options.undo);
+        let is_given_up =
+            !last.restart || (!is_return && tries.into_iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX);
         let rollback = Rollback { failed: recorded.spec.deployment(), error: last.error? };
         let Spec { autoscale, standby, .. } = recorded.spec;
         is_given_up.then(|| Spec {

@@ -2,6 +2,7 @@
 
 use super::connections::Connections;
 use super::files::SentFiles;
+use super::ordered_start::OrderedStart;
 use super::preview::{Preview, PreviewLimits};
 use super::upgrade::DryRun;
 use crate::child::{ChildEnvironment, ExitReport};
@@ -232,24 +233,10 @@ impl Server {
         is_running: bool,
         broker: Option<&str>,
     ) -> Result<DryRun> {
-        let savepoint = options.from_savepoint.as_ref().map(|place| format!("--from-savepoint={place}"));
-        let switches = [
-            options.allow_dropped_state.then_some("--allow-dropped-state"),
-            // no source need be asked for its past where all is read again
-            (options.from_now || options.reprocess.is_some()).then_some("--from-now"),
-            options.recompute.then_some("--recompute"),
-            options.undo.then_some("--undo"),
-            options.accept_gap.then_some("--accept-gap"),
-            is_running.then_some("--stops-first"),
-            savepoint.as_deref(),
-        ];
-        let repairs = Vec::from_iter(options.repair_flags());
-        let refills = Vec::from_iter(options.refill.iter().map(|table| format!("--refill={table}")));
-        let arguments = ["compare", "--default-store", &self.places.store]
-            .into_iter()
-            .chain(switches.into_iter().flatten())
-            .chain(refills.iter().chain(&repairs).map(String::as_str));
-        self.ask_child(draft, &Job { broker, ..Job::planning(&arguments.collect::<Vec<_>>()) })
+        let start = OrderedStart { first_start: options.clone(), saves_first: false }.argument();
+        let mut arguments = vec!["compare", "--default-store", &self.places.store, &start];
+        arguments.extend(is_running.then_some("--stops-first"));
+        self.ask_child(draft, &Job { broker, ..Job::planning(&arguments) })
     }
 
     /// Runs `draft` on its live input within `limits`, without writing anything.

@@ -105,19 +105,19 @@ pub struct StartOptions {
     /// Drop all state and read the input again into the same tables: from `beginning`, or from a time in RFC 3339
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reprocess: Option<String>,
-    /// The state of operators that the definition does not have any more may be dropped
+    /// State may be dropped that nothing gives again, such as unpublished records or the rows of a table with other types
     #[serde(default)]
     pub allow_dropped_state: bool,
-    /// New queries begin with the rows to come: no table is read again for them
+    /// New and changed queries apply to the rows to come, and keep the results so far: no table is read again for them
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub from_now: bool,
-    /// Compute the steps again that hold rows of an older query, and correct their tables
+    /// Compute all outdated results again, also those of queries with lookups or external functions, and replace the rows of another input
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recompute: bool,
     /// Keyed sinks whose targets are replaced by all rows of their queries. Rows of other writers are deleted
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refill: Vec<String>,
-    /// The definition has run before: undo what the later ones have done to views and sinks
+    /// A rollback: undo what later versions have done, and go on even if some results cannot be corrected
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undo: bool,
     /// Input that is gone, such as records that a topic has deleted, may be left out
@@ -197,7 +197,10 @@ pub struct Checked {
 
 impl StartOptions {
     /// The options in their stored form; none if no option is set.
-    pub(crate) fn kept(&self) -> Result<Option<FirstStart>> {
+    ///
+    /// # Errors
+    /// If they contradict each other, or a value cannot be read.
+    pub fn kept(&self) -> Result<Option<FirstStart>> {
         if *self == StartOptions::default() {
             return Ok(None);
         }

@@ -41,6 +41,9 @@ pub struct DryRun {
     /// The views and sinks that would be outdated afterwards
     #[serde(default)]
     pub outdated_outputs: Vec<OutdatedOutput>,
+    /// The views whose rows would be replaced by those of a changed query
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_views: Vec<String>,
     /// Steps that keep their state
     pub kept: Vec<String>,
     /// Steps that begin without state
@@ -130,6 +133,7 @@ impl DryRun {
                 .chain(removed_outputs(plan, manifest))
                 .collect(),
             outdated_outputs: decision.inexact.iter().map(OutdatedOutput::from).collect(),
+            replaced_views: replaced_views(plan, &decision),
             kept: steps(&[Verdict::Kept]),
             new: steps(&[Verdict::New, Verdict::Changed]),
             pasts: by_name(&decision.pasts),
@@ -225,6 +229,16 @@ fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision
     }
     let warning = decision.outdated.get(&id).filter(|_| matches!(effect, Effect::New | Effect::Recomputed)).cloned();
     Some(OutputEffect { name: name.clone(), kind, effect, notes, warning })
+}
+
+/// The views of `plan` behind a state that is computed again because its query has changed.
+fn replaced_views(plan: &Plan, decision: &Decision) -> Vec<String> {
+    let is_replaced = |id: StepId| decision.edited.contains(&id) && decision.pasts.contains_key(&id);
+    let name_of = |id: StepId| match &plan.steps[id].action {
+        Action::View(name) => upstream(&plan.steps, id, |step| &step.inputs).any(is_replaced).then(|| name.clone()),
+        _ => None,
+    };
+    plan.outputs().filter_map(name_of).collect()
 }
 
 /// Adds the effect of a lowered watermark on `output`, if it has one.

@@ -91,6 +91,18 @@ impl Server {
     }
 }
 
+/// The refusal to replace the rows of `views` of pipeline `name` unasked, because a pipeline that reads one as append-only would fail.
+pub(super) fn refusal_for_readers(state: &State, name: &Name, views: &[String]) -> Option<Error> {
+    let with_reader = |view| Some((view, *state.append_only_readers(name, view).first()?));
+    let (view, reader) = views.iter().map(String::as_str).find_map(with_reader)?;
+    let error = Error::invalid(format!(
+        "view \"{view}\" would get other rows, but pipeline '{reader}' cannot take back those that it has read"
+    ));
+    Some(error.help(
+        "pass --recompute, and then reprocess that pipeline; or pass --from-now, which applies the change only to the rows to come",
+    ))
+}
+
 /// A warning for each pipeline that reads an append-only view which pipeline `name` computes again, according to `effects`.
 pub(super) fn warn_of_readers(state: &State, name: &Name, effects: &[OutputEffect]) -> Vec<String> {
     let mut warnings = Vec::new();

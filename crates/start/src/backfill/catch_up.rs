@@ -36,7 +36,7 @@ impl<'a> Positions<'a> {
     }
 
     /// Splits are numbered from 0, and a checkpoint forgets those that the source no longer has.
-    fn count(&self) -> u32 {
+    pub(super) fn count(&self) -> u32 {
         self.splits.last().map_or(0, |last| last.number + 1)
     }
 
@@ -50,7 +50,7 @@ impl<'a> Positions<'a> {
 
 /// The splits with which `step` reads its rows after checkpoint `from` again, up to checkpoint `until`. None if some rows are gone.
 pub(super) fn splits_between(
-    SourceStep { table, source, .. }: &SourceStep,
+    step @ SourceStep { table, source, .. }: &SourceStep,
     from: &Manifest,
     until: &Manifest,
     context: &Context,
@@ -71,7 +71,15 @@ pub(super) fn splits_between(
         }
         splits.push(PastSplit { number: split.number, start, end, watermark, stops: Vec::new() });
     }
+    with_checked_starts(step, splits, context)
+}
 
+/// `splits` with the starts that their source has confirmed. None if it no longer has all of their rows.
+pub(super) fn with_checked_starts(
+    SourceStep { table, source, .. }: &SourceStep,
+    mut splits: Vec<PastSplit>,
+    context: &Context,
+) -> Result<Option<Vec<PastSplit>>> {
     let mut unread = Vec::from_iter(splits.iter_mut().filter(|split| split.start.position.unwrap_or(0) < split.end));
     if unread.is_empty() {
         return Ok(Some(splits));

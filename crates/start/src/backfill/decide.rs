@@ -1,7 +1,7 @@
 //! Decides which steps of a changed plan are backfilled, which keep rows of the former query, and which sinks are corrected.
 //!
 //! ```text
-//! find the edits ─ choose what to recompute ─ decide for each step, in the plan's order ─ find what is lost
+//! find the edits ─ choose what to recompute ─ decide for each step, in the plan's order ─ refuse mixed results ─ find what is lost
 //! ```
 
 mod columns;
@@ -11,9 +11,12 @@ mod idle_sinks;
 mod input_states;
 mod key_records;
 mod losses;
+mod mixed_results;
 mod open_windows;
+mod past_marks;
 mod recompute;
 pub(crate) mod refills;
+mod repeatable;
 mod sinks;
 mod snapshots;
 
@@ -23,8 +26,9 @@ use super::decision::Decision;
 use super::dropped_tables::DroppedTable;
 use super::inexact::find_inexact;
 use super::kept_inputs::kept_inputs;
+use super::refusal::Reason;
 use super::resyncs::{Refills, Resyncs, adjust_matches};
-use super::roles::{KnownKeys, back_to_state, holds_rows};
+use super::roles::{KnownKeys, back_to_state, holds_rows, is_append_only};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
 use crate::captions::describe_steps;
 use crate::changed_sinks::{SinkChange, SinkChanges};
@@ -38,11 +42,22 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Lineage, Plan, StepId, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
-const EARLIER_RELEASE: &str = "the checkpoint is of an earlier release";
+/// The cause of a plan's differences from its checkpoint. It decides what happens to results that cannot be derived from state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// A user's edit. Its results are computed again, or else it is refused.
+    #[default]
+    Edit,
+    /// An edit or a new release, which the checkpoint does not tell apart. Results are computed again, or else marked as outdated.
+    EditOrUpgrade,
+    /// The definition is the same, and follows its tables. Results are marked as outdated, since nobody has asked for the cost of more.
+    Unedited,
+}
 
 /// The rows that a start is to write besides those that an edit needs.
 #[derive(Default)]
 pub(crate) struct Requests<'a> {
+    pub change: Change,
     pub refills: Refills,
     /// True if the keyed sinks whose rows are all in state get them once more.
     pub shows_keyed_sinks: bool,
@@ -78,6 +93,7 @@ impl Decision {
         loop {
             let mut decider = Decider::new(&manifest, plan, &comparison, &captions, &resyncs, options, context);
             decider.refills = requests.refills.clone();
+            decider.change = requests.change;
             decider.going_back = requests.going_back;
             decider.decide(requests.shows_keyed_sinks)?;
             if requests.restores_savepoint {
@@ -130,8 +146,9 @@ struct Decider<'a> {
     /// The name of each step in messages.
     captions: &'a [String],
     options: BackfillOptions,
+    change: Change,
     refills: Refills,
-    /// True if the user allows dropping state, or the plan drops some.
+    /// True if the user allows dropping state or results, or the plan drops some.
     drops_state: bool,
     suppliers: Suppliers<'a>,
     /// The match of each restored step.
@@ -141,7 +158,7 @@ struct Decider<'a> {
     /// The lineages of the plan's steps.
     lineages: BTreeMap<StepId, Lineage>,
     sink_changes: &'a SinkChanges,
-    /// The sinks that read a table which names another input than before.
+    /// The steps that read a table which names another input than before.
     with_other_input: BTreeSet<StepId>,
     /// The names of the sinks and views in the checkpoint.
     stored_names: BTreeMap<StepId, String>,
@@ -151,6 +168,10 @@ struct Decider<'a> {
     edited: BTreeMap<StepId, String>,
     /// The steps that need no `--recompute`.
     recomputed_by_default: BTreeSet<StepId>,
+    /// The steps that cannot get the rows of a fresh run, each with the reason.
+    reasons: BTreeMap<StepId, Reason>,
+    /// The steps for which the start has been refused already.
+    refused: BTreeSet<StepId>,
     /// The unchanged steps over open windows that are computed again, because later steps need their closed windows.
     reopened: BTreeSet<StepId>,
     /// The steps that replay the rows which they have emitted, only with wider or further columns.
@@ -162,6 +183,8 @@ struct Decider<'a> {
     going_back: GoingBack<'a>,
     /// The steps that take the rows since an earlier checkpoint.
     needs: BTreeMap<StepId, Need<'a>>,
+    /// Those checkpoints, the oldest first.
+    stops: Vec<&'a Manifest>,
     decision: Decision,
 }
 
@@ -190,8 +213,9 @@ impl<'a> Decider<'a> {
             plan,
             captions,
             options,
+            change: Change::default(),
             refills: Refills::default(),
-            drops_state: options.drop_state || comparison.matches.iter().any(is_dropped),
+            drops_state: options.drop_state || options.from_now || comparison.matches.iter().any(is_dropped),
             suppliers: Suppliers {
                 plan,
                 captions,
@@ -204,27 +228,28 @@ impl<'a> Decider<'a> {
                 held: BTreeSet::new(),
                 empty: BTreeSet::new(),
                 kept_by: BTreeMap::new(),
+                needed_since: BTreeMap::new(),
+                with_other_input: comparison.tables_with_other_input().cloned().collect(),
                 known: BTreeMap::new(),
             },
             matches,
             lineages: lineages_with(plan, &states),
             sink_changes: &comparison.sinks,
-            with_other_input: plan
-                .sinks()
-                .map(|(id, _)| id)
-                .filter(|id| comparison.reads_other_input(plan, *id))
-                .collect(),
+            with_other_input: (0..plan.steps.len()).filter(|id| comparison.reads_other_input(plan, *id)).collect(),
             states,
             stored_names,
             stored,
             edited: BTreeMap::new(),
             recomputed_by_default: BTreeSet::new(),
+            reasons: BTreeMap::new(),
+            refused: BTreeSet::new(),
             reopened: BTreeSet::new(),
             with_same_rows: BTreeSet::new(),
             filled: BTreeSet::new(),
             completed: BTreeSet::new(),
             going_back: GoingBack::No,
             needs: BTreeMap::new(),
+            stops: Vec::new(),
             decision: Decision::default(),
         }
     }
@@ -241,6 +266,7 @@ impl<'a> Decider<'a> {
         let resynced = self.suppliers.resyncs.iter().filter(|(_, resync)| **resync != Resync::None);
         self.decision.snapshots.extend(resynced.map(|(table, _)| table.clone()));
         self.decision.snapshots.extend(self.undo().into_iter().flat_map(|undo| undo.snapshots.clone()));
+        self.limit_rereads();
         self.choose_recomputed()?;
         self.choose_reopened();
         for (id, step) in plan.steps.iter().enumerate() {
@@ -252,9 +278,6 @@ impl<'a> Decider<'a> {
             }
         }
         self.refuse_skipped_changes();
-        if self.options.from_now && !self.options.drop_state {
-            self.refuse_lost_results();
-        }
         if self.suppliers.manifest.predates_lineages() {
             self.note_unknown_queries();
         }
@@ -264,6 +287,8 @@ impl<'a> Decider<'a> {
         self.note_completed_columns();
         self.finish_going_back();
         self.finish_sinks();
+        self.mark_ends_of_past();
+        self.refuse_mixed_results();
         Ok(())
     }
 
@@ -274,6 +299,9 @@ impl<'a> Decider<'a> {
         let (dropped, refusal) = comparison.describe_losses(losses);
         let refusal =
             refusal.filter(|_| !allows_losses).map(|refusal| self.blame_migration(&dropped).unwrap_or(refusal));
+        if !self.options.recompute && !self.options.from_now {
+            self.decision.refusals.extend(comparison.refusals_of_other_inputs());
+        }
         self.warn_readers_of_rewritten_changelogs();
         let Decider { plan, options, suppliers, stored, edited, mut decision, .. } = self;
         decision.recomputes_nothing = options.recompute && decision.pasts.is_empty();
@@ -318,33 +346,64 @@ impl<'a> Decider<'a> {
             // the rows of its other inputs may exist nowhere else
             let loses_other_rows = back_to_state(self.plan, id)
                 .any(|before| supplies.by_step.get(&before).and_then(Supply::missing).is_some());
-            let may_lose_rows = self.options.from_now && self.options.drop_state;
             match supplies.gone() {
-                Some(gone) if is_outdated && self.options.recompute => self.refuse_recomputing(id, gone),
-                Some(_) if !is_orphaned || (loses_other_rows && !may_lose_rows) => {}
+                Some(gone) if is_outdated && self.options.recompute => {
+                    self.reasons.insert(id, Reason::InputGone(gone.clone()));
+                }
+                Some(_) if !is_orphaned || (loses_other_rows && !self.options.from_now) => {}
                 _ => {
                     self.fill(id, &supplies, "is computed again");
                     return Ok(());
                 }
             }
         }
-        let added = self.matches[&id].differences.added.join(", ");
-        // a column that is added to an append-only view is treated alike
-        let adds_aggregates = !added.is_empty()
-            && matches!(self.plan.steps[id].action, Action::Aggregate(_) | Action::CollectionInput(_));
-        match adds_aggregates.then(|| self.past_for_added_aggregate(id)).transpose()? {
+        match self.gains_values(id).then(|| self.past_for_added_values(id)).transpose()? {
             Some(Ok(supplies)) => self.fill(id, &supplies, "is backfilled"),
             _ if is_outdated || follows_new_changelog => self.keep_outdated(id, KnownKeys::default(), self.remedy(id)),
-            Some(Err(reason)) => {
-                let remedy = self.remedy(id);
-                let note = format!("keeps its results, but {added} counts only the rows from now on: {reason}{remedy}");
-                self.decision.outdated.insert(id, note);
-                self.decision.backfill.outdated.insert(id, KnownKeys::default());
-                self.decision.backfill.began_late.insert(id);
-            }
+            Some(Err(reason)) => self.begin_added_values_now(id, reason),
             None => {}
         }
         Ok(())
+    }
+
+    /// True if the restored step `id` has a further aggregate or column. Those of a table are filled in otherwise.
+    fn gains_values(&self, id: StepId) -> bool {
+        self.matches.get(&id).is_some_and(|matched| !matched.differences.added.is_empty())
+            && !matches!(self.plan.steps[id].action, Action::Upsert { .. })
+    }
+
+    /// Lets step `id` keep its state, although its further aggregates or columns get no past for `reason`.
+    fn begin_added_values_now(&mut self, id: StepId, reason: Reason) {
+        let differences = &self.matches[&id].differences;
+        let added = differences.added.join(", ");
+        let holds_results = matches!(self.plan.steps[id].action, Action::Aggregate(_) | Action::CollectionInput(_));
+        if !holds_results
+            && differences.removed.is_empty()
+            && self.outputs_of(id).all(|sink| self.appends_same_rows(sink))
+        {
+            // These rows were read before the change, like those that their sinks have got without the column.
+            let note = format!("passes on the rows that wait in it with NULL in {added}: {reason}");
+            self.decision.outdated.insert(id, note);
+            return;
+        }
+
+        let remedy = self.remedy(id);
+        let note = format!("keeps its results, but {added} counts only the rows from now on: {reason}{remedy}");
+        self.decision.outdated.insert(id, note);
+        self.decision.backfill.outdated.insert(id, KnownKeys::default());
+        self.decision.backfill.began_late.insert(id);
+        self.reasons.insert(id, reason);
+    }
+
+    /// True if `output` is an append-only sink whose query chooses its rows as before.
+    fn appends_same_rows(&self, output: StepId) -> bool {
+        self.is_continued_sink(output) && self.stored[&output].sink_rows == self.plan.traces()[output].rows()
+    }
+
+    /// True if `output` is a sink that is not new, and whose rows are history: it gets no past, whatever its query is now.
+    fn is_continued_sink(&self, output: StepId) -> bool {
+        let Action::Sink(sink) = &self.plan.steps[output].action else { return false };
+        !self.is_new(output) && is_append_only(self.plan, output, sink)
     }
 
     /// The end of a warning about the outdated state `id`. It advises `--recompute` unless that is certain to be refused.
@@ -375,7 +434,7 @@ impl<'a> Decider<'a> {
         // a release may have added the step to an unchanged query, whose sink has its earlier rows
         if is_unknown && feeds_old_output {
             if !matches!(self.plan.steps[id].action, Action::Upsert { .. }) {
-                self.decision.pasts.insert(id, format!("begins now: {EARLIER_RELEASE}"));
+                self.decision.pasts.insert(id, format!("begins now: {}", Reason::EarlierRelease));
                 self.note_incomplete(id);
             }
             return Ok(());
@@ -383,14 +442,19 @@ impl<'a> Decider<'a> {
         let supplies = self.suppliers.of_inputs(id)?;
         self.fill(id, &supplies, "is backfilled");
         self.refuse_lookups_in_new_table(id);
-        let Some(Gone { reason, is_gap }) = supplies.gone() else { return Ok(()) };
-        let is_allowed = self.options.from_now
-            || is_unknown
-            || (self.options.drop_state && !self.outputs_of(id).any(|output| self.is_new(output)));
+        let Some(gone @ Gone { reason, is_gap }) = supplies.gone() else { return Ok(()) };
+        let feeds_new_output = self.outputs_of(id).any(|output| self.is_new(output));
+        if !feeds_new_output && self.refuses_mixed_results() {
+            self.reasons.insert(id, Reason::InputGone(gone.clone()));
+            return Ok(());
+        }
+
+        let is_allowed = self.options.from_now || is_unknown || (self.options.drop_state && !feeds_new_output);
         let is_reported = |before: &StepId| self.decision.incomplete.contains(before);
         if !is_allowed && !supplies.by_step.keys().any(is_reported) {
             let error =
                 Error::invalid(format!("{} needs the rows that were read so far, but {reason}", self.captions[id]));
+            self.refused.insert(id);
             self.decision.refusals.push(error.help(match is_gap {
                 _ if self.suppliers.is_held(&supplies) => {
                     "--recompute fills them in for all queries; --from-now starts it with only the values that state has"
@@ -410,13 +474,15 @@ impl<'a> Decider<'a> {
         for (id, sink) in self.plan.sinks() {
             if !self.is_new(id) && self.suppliers.manifest.sinks.iter().all(|saved| saved.table != sink.table) {
                 let note = format!(
-                    "gets no earlier rows if it is new: {EARLIER_RELEASE}; a table is backfilled if it is added after a run of the unchanged definition"
+                    "gets no earlier rows if it is new: {}; a table is backfilled if it is added after a run of the unchanged definition",
+                    Reason::EarlierRelease
                 );
                 self.decision.outdated.insert(id, note);
             }
         }
         if self.options.recompute {
-            let error = Error::invalid(format!("--recompute cannot tell which steps have changed: {EARLIER_RELEASE}"));
+            let error =
+                Error::invalid(format!("--recompute cannot tell which steps have changed: {}", Reason::EarlierRelease));
             let advice = "run the unchanged definition until it has a checkpoint, then change it";
             self.decision.refusals.push(error.help(advice));
         }
@@ -447,6 +513,7 @@ impl<'a> Decider<'a> {
                 "the rows that were read so far would be looked up in the new table \"{}\" while it is still empty",
                 source.table
             ));
+            self.refused.insert(id);
             self.decision.refusals.push(error.help(
                 "run with --reprocess beginning to compute all results again, or with --from-now to join only new rows",
             ));
@@ -499,7 +566,9 @@ impl<'a> Decider<'a> {
                 }
                 Supply::KeptBy(state) => _ = backfill.kept_by.insert(*from, *state),
                 Supply::Repeated | Supply::StateAndRepeated => _ = backfill.repeated.insert(*from),
-                Supply::Reread { splits, .. } => _ = backfill.rereads.insert(*from, splits.clone()),
+                Supply::Reread { splits, .. } | Supply::RereadRecent(splits) => {
+                    backfill.rereads.insert(*from, splits.clone());
+                }
                 Supply::Nothing | Supply::State | Supply::PartOfState(_) | Supply::Gone(_) => {}
             }
         }
@@ -528,16 +597,6 @@ impl<'a> Decider<'a> {
         };
         self.decision.outdated.insert(id, format!("{what}{remedy}"));
         self.decision.backfill.outdated.insert(id, known);
-    }
-
-    fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {
-        let caption = &self.captions[id];
-        let error = format!("to be computed again, {caption} needs the rows that were read so far, but {reason}");
-        self.decision.refusals.push(Error::invalid(error).help(if *is_gap {
-            "without --recompute it keeps its rows; --accept-gap computes it from the rows that are left"
-        } else {
-            "without --recompute it keeps its rows"
-        }));
     }
 
     /// Step `id` and all steps before it.

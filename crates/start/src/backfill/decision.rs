@@ -19,7 +19,7 @@ use tracing::{info, warn};
 pub struct Decision {
     /// The steps with state, of the plan and of the checkpoint. A step that is computed again takes no state.
     pub matches: Vec<Match>,
-    /// Descriptions of the state that is lost, which needs `--allow-dropped-state`.
+    /// Descriptions of the state that is lost.
     pub dropped: Vec<String>,
     /// The new steps, sinks among them, and those that are computed again; each with the origin of its past, in words.
     pub pasts: BTreeMap<StepId, String>,
@@ -38,7 +38,7 @@ pub struct Decision {
     /// The steps whose past is what is left in a source.
     pub(super) lossy: BTreeSet<StepId>,
     /// The restored steps and the sinks whose queries have changed since the checkpoint.
-    pub(crate) edited: BTreeSet<StepId>,
+    pub edited: BTreeSet<StepId>,
     /// True if `--recompute` has found no results of an earlier query.
     pub(super) recomputes_nothing: bool,
     pub(crate) comparison: Comparison,
@@ -66,8 +66,7 @@ pub struct Decision {
 impl Decision {
     /// Refuses a plan that would lose state, or whose steps cannot get the past that they need.
     pub fn expect_possible(&self) -> Result<()> {
-        self.expect_nothing_lost()?;
-        Error::join(self.refusals.clone()).map_or(Ok(()), Err)
+        Error::join(self.refusal_of_losses.iter().chain(&self.refusals).cloned().collect()).map_or(Ok(()), Err)
     }
 
     pub(crate) fn expect_nothing_lost(&self) -> Result<()> {

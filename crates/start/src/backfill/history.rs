@@ -5,6 +5,7 @@ use highwater_checkpoint::manifest::{Manifest, ManifestRef};
 use highwater_checkpoint::object::bytes_of;
 use highwater_checkpoint::savepoint::{is_automatic, open_in_store};
 use highwater_checkpoint::store::Store;
+use highwater_checkpoint::sweep::manifest_before;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_core::time::Epoch;
 use tracing::warn;
@@ -38,6 +39,22 @@ impl History {
     pub(super) fn before(&self, epoch: Epoch) -> Result<Option<Manifest>> {
         let earlier = self.checkpoints.iter().rfind(|(own, _)| *own < epoch);
         earlier.map_or(Ok(None), |(_, known)| unless_damaged(Manifest::read(&self.store, known)))
+    }
+
+    /// The checkpoint before the records of epoch `first`, which `shard` of sink `step` has not published by the `newest` one. The log need
+    /// not list it any more, and its state may be gone.
+    pub(super) fn before_records(
+        &self,
+        newest: &Manifest,
+        step: &str,
+        shard: usize,
+        first: Epoch,
+    ) -> Result<Option<Manifest>> {
+        let Some(records) = newest.outputs.iter().find(|object| object.epoch == first) else { return Ok(None) };
+        let progress = newest.sinks.iter().find(|progress| progress.step == step);
+        let marker = progress.and_then(|progress| *progress.shards.get(shard)?);
+        let before = unless_damaged(manifest_before(&self.store, records))?.flatten();
+        Ok(before.filter(|before| marker <= Some(before.epoch)))
     }
 
     /// The savepoints that were taken before changes, the oldest first, each with its name.

@@ -5,7 +5,7 @@ use super::inexact::ageing_steps;
 use super::roles::{Backfill, holds_rows, input_states};
 use crate::captions::describe_steps;
 use highwater_checkpoint::manifest::StoredLineage;
-use highwater_plan::{Action, Emit, Lineage, Plan, Step, StepId, Trace};
+use highwater_plan::{Action, Emit, Lineage, Plan, SourceStep, Step, StepId, Trace};
 use std::collections::BTreeMap;
 
 impl Backfill {
@@ -32,6 +32,9 @@ impl Backfill {
                 caption: captions[id].clone(),
                 ..StoredLineage::default()
             };
+            if matches!(step.action, Action::Sink(_) | Action::View(_)) {
+                stored.sources = tables_of(plan, id).map(|source| source.identity().to_owned()).collect();
+            }
             if matches!(step.action, Action::Sink(_)) {
                 stored.sink_rows = traces[id].rows();
                 stored.sink_columns = sink_columns(step, &traces[id]);
@@ -53,6 +56,14 @@ impl Backfill {
         };
         plan.lineages(&name).into_iter().map(stored).collect()
     }
+}
+
+/// The tables that step `id` reads.
+pub(super) fn tables_of(plan: &Plan, id: StepId) -> impl Iterator<Item = &SourceStep> {
+    plan.sources_of(id).into_iter().filter_map(|source| match &plan.steps[source].action {
+        Action::Source(step) => Some(step),
+        _ => None,
+    })
 }
 
 /// The lineage of each column of the sink `step`, by its name.

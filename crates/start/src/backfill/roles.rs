@@ -6,7 +6,7 @@ use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::SplitStart;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::{Action, Emit, Plan, Step, StepId, upstream};
+use highwater_plan::{Action, Emit, Grouping, JoinScope, Plan, SinkStep, Step, StepId, upstream};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -55,6 +55,24 @@ pub struct LogRole {
     pub sums_weights: bool,
     /// Set if it has only the [keys since an edit](highwater_checkpoint::sink_keys::RecentKeys): the digest of the query before that.
     pub replaced_query: Option<String>,
+    /// True if such a log nevertheless has all keys of the sink, until it is full.
+    pub is_complete: bool,
+}
+
+impl LogRole {
+    /// This log as one of a limited number of keys.
+    pub(super) fn limited(self, replaced_query: String, is_complete: bool) -> LogRole {
+        LogRole { sums_weights: false, replaced_query: Some(replaced_query), is_complete, ..self }
+    }
+}
+
+/// The watermark at which a step ends a [segment](CatchUp) of its past. It never passes it before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastMark {
+    /// The watermark.
+    pub limit: Watermark,
+    /// True if the step goes there even if its sources lag, because an earlier run has emitted all results up to it.
+    pub is_exact: bool,
 }
 
 /// The part of a backfill that takes only the input since earlier checkpoints (ADR 75).
@@ -110,6 +128,8 @@ pub struct Backfill {
     pub other_checkpoints: BTreeMap<Epoch, Manifest>,
     /// The steps that take only a recent part of the past.
     pub catch_up: CatchUp,
+    /// For some steps that close windows in the past: the watermark at the end of each segment.
+    pub past_marks: BTreeMap<StepId, Vec<Option<PastMark>>>,
     /// The sinks whose keys are known.
     pub key_records: BTreeMap<StepId, KeyRecord>,
     /// The checkpoint with all its state; only if the run reads state that no step restores, such as the former keys of a sink.
@@ -230,6 +250,12 @@ impl Backfill {
         start_of(segment)..start_of(segment + 1)
     }
 
+    /// The [`past_marks`](Backfill::past_marks) of step `id`, by the last epochs of their segments.
+    pub fn past_marks_of(&self, id: StepId, first: Epoch) -> BTreeMap<Epoch, PastMark> {
+        let marks = self.past_marks.get(&id).into_iter().flatten().enumerate();
+        marks.filter_map(|(segment, mark)| Some((self.segment_times(first, segment).end - 1, (*mark)?))).collect()
+    }
+
     /// The times whose rows step `id` has had already: on one `worker`, or else on all.
     pub fn skipped_times(&self, id: StepId, worker: Option<usize>, first: Epoch) -> Range<Epoch> {
         let Some(segments) = self.catch_up.first_segments.get(&id) else { return 0..0 };
@@ -250,6 +276,29 @@ impl Backfill {
 /// True if the state of `step` is made of the rows that it has got. Late rows are those of their moment, and a sort keeps none.
 pub(super) fn holds_rows(step: &Step) -> bool {
     step.has_state() && !matches!(step.action, Action::Sort(_) | Action::LateRows { .. })
+}
+
+/// True if `sink`, step `id`, can only be added to.
+pub(super) fn is_append_only(plan: &Plan, id: StepId, sink: &SinkStep) -> bool {
+    !sink.replaces_by_key() && plan.steps[id].emit != Emit::Updating
+}
+
+/// True if the watermark decides when `step` emits its results.
+pub(super) fn emits_by_watermark(step: &Step) -> bool {
+    match &step.action {
+        Action::Aggregate(spec) => !matches!(spec.grouping, Grouping::Updating | Grouping::Final),
+        Action::Join(join) => {
+            matches!(join.scope, JoinScope::InWindows(_) | JoinScope::Interval(_) | JoinScope::AsOf(_))
+        }
+        Action::Earliest(spec) => spec.time.is_some(),
+        Action::AssignSessions(_)
+        | Action::Rank(_)
+        | Action::Match(_)
+        | Action::OverTime(_)
+        | Action::EmitOnClose(_)
+        | Action::Keyed(_) => true,
+        _ => false,
+    }
 }
 
 /// True if step `id` retracts earlier rows. Partial sums of changes do, although they are only appended.

@@ -17,7 +17,7 @@ pub struct KeyedSink<'a> {
     pub id: StepId,
     /// Its definition.
     pub step: &'a SinkStep,
-    /// The columns of the PRIMARY KEY, in the order of the table's columns.
+    /// The columns of the PRIMARY KEY and the one that routes a row to its target, in the order of the table's columns.
     pub key: Vec<usize>,
 }
 
@@ -25,8 +25,11 @@ impl<'a> KeyedSink<'a> {
     /// Step `id`, if it is such a sink.
     pub fn of(plan: &'a Plan, id: StepId) -> Option<Self> {
         let Action::Sink(step) = &plan.steps[id].action else { return None };
-        let key = BTreeSet::from_iter(&step.key).into_iter().copied().collect();
-        let is_keyed = step.replaces_by_key() && can_delete(plan, id, step) && step.sink.deletes_by_key_alone();
+        let destination = step.sink.destination_column();
+        let key = BTreeSet::from_iter(step.key.iter().copied().chain(destination)).into_iter().collect();
+        let is_keyed = step.replaces_by_key()
+            && can_delete(plan, id, step)
+            && (step.sink.deletes_by_key_alone() || destination.is_some());
         is_keyed.then_some(KeyedSink { plan, id, step, key })
     }
 
@@ -53,12 +56,13 @@ impl<'a> KeyedSink<'a> {
         with_weight(&Schema::new(fields))
     }
 
-    /// How a run without a checkpoint records the keys; none if it does not.
-    pub(crate) fn first_record(&self) -> Option<KeyRecord> {
+    /// How a run without a checkpoint records the keys.
+    pub(crate) fn first_record(&self) -> KeyRecord {
         if self.keys_in_state().is_some() {
-            return Some(KeyRecord::State);
+            return KeyRecord::State;
         }
-        self.can_have_log().then(|| KeyRecord::Log(self.new_log(&BTreeSet::new())))
+        let log = self.new_log(&BTreeSet::new());
+        KeyRecord::Log(if self.can_have_log() { log } else { log.limited(String::new(), true) })
     }
 
     /// An empty log that gets all rows of the query, under a name that is not `taken`.
@@ -69,7 +73,7 @@ impl<'a> KeyedSink<'a> {
         let sums_weights = steps.properties(self.query()).keys.is_unique(&self.key)
             && !back_to_state(self.plan, self.id).any(|before| keeps_only_keys(self.plan, before));
         let name = names.find(|name| !taken.contains(name)).expect("there are fewer states than numbers");
-        LogRole { name, is_new: true, copied: None, sums_weights, replaced_query: None }
+        LogRole { name, is_new: true, copied: None, sums_weights, replaced_query: None, is_complete: true }
     }
 
     /// True if keys leave the sink when their rows leave the state. Otherwise a log would grow in a pipeline whose state is bounded.

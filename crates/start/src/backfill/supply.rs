@@ -2,6 +2,7 @@
 
 use super::catch_up::Positions;
 use super::dropped_tables::{DroppedTable, Recovery};
+use super::open_input::splits_since;
 use super::resyncs::Resyncs;
 use super::roles::{PastSplit, back_to_state, holds_rows};
 use crate::tables::AWAITED_SNAPSHOT;
@@ -9,7 +10,7 @@ use highwater_checkpoint::manifest::{Manifest, SourceState, SplitState};
 use highwater_connector::schema_change::Resync;
 use highwater_connector::{Context, Gives, Source, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::Watermark;
+use highwater_core::time::{Micros, Watermark};
 use highwater_plan::copies::source_of;
 use highwater_plan::{
     Action, Emit, Grouping, JoinScope, Plan, Position, PresentEpochs, SourceStep, Step, StepId, Transform,
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct BackfillOptions {
     /// No source is read again, no changed query is recomputed, and new steps may begin without their past.
     pub from_now: bool,
-    /// All steps that hold rows of a former query are computed again, also those over append-only input.
+    /// All steps that hold rows of a former query are computed again, also those that cannot be repeated exactly.
     pub recompute: bool,
     /// The part of the past that sources still have is enough, and a snapshot may take the place of changes.
     pub accept_gap: bool,
@@ -53,6 +54,8 @@ pub(super) enum Supply {
     StateAndRepeated,
     /// It is a source, and reads these splits again.
     Reread { splits: Vec<PastSplit>, loss: Option<Loss> },
+    /// It is a source, and reads only the rows of the open windows again.
+    RereadRecent(Vec<PastSplit>),
     /// It is the source of a table that has lost its state, and takes a new snapshot.
     Snapshot(Box<DroppedTable>),
     /// It cannot.
@@ -163,6 +166,7 @@ impl Supplies {
                     format!("what compaction has left of {caption}, read again")
                 }
                 Supply::Reread { loss: None, .. } => format!("{caption}, read again"),
+                Supply::RereadRecent(_) => format!("the input of the open windows in {caption}, read again"),
                 Supply::Nothing | Supply::Passed | Supply::Repeated | Supply::Gone(_) => return None,
             })
         };
@@ -192,6 +196,10 @@ pub(super) struct Suppliers<'a> {
     /// The database tables that lose their state, by source step.
     pub dropped_tables: BTreeMap<StepId, DroppedTable>,
     pub resyncs: &'a Resyncs,
+    /// The sources of which no step needs the rows before this event time.
+    pub needed_since: BTreeMap<StepId, Micros>,
+    /// The tables that have lost the splits of an input which they no longer name.
+    pub with_other_input: BTreeSet<String>,
     pub known: BTreeMap<StepId, Supply>,
 }
 
@@ -318,6 +326,13 @@ impl Suppliers<'_> {
             Action::Source(_) if let Some(dropped) = self.table_to_snapshot(id) => {
                 Supply::Snapshot(Box::new(dropped.clone()))
             }
+            Action::Source(source) if let Some(splits) = self.recent_splits(id, source)? => {
+                if splits.is_empty() {
+                    Supply::Nothing
+                } else {
+                    Supply::RereadRecent(splits)
+                }
+            }
             Action::Source(source) => {
                 self.reread(source).map_err(|error| error.within(format!("table \"{}\"", source.table)))?
             }
@@ -433,11 +448,20 @@ impl Suppliers<'_> {
         }))
     }
 
+    /// The splits with all rows that are needed of source step `id`, if these are only its recent ones.
+    fn recent_splits(&self, id: StepId, step: &SourceStep) -> Result<Option<Vec<PastSplit>>> {
+        match self.needed_since.get(&id) {
+            Some(since) if !self.options.from_now => splits_since(step, *since, self.manifest, self.context),
+            _ => Ok(None),
+        }
+    }
+
     fn reread(&self, step @ SourceStep { table, source, .. }: &SourceStep) -> Result<Supply> {
         let saved = self.manifest.sources.iter().find(|saved| saved.table == *table);
         let splits = saved.map_or(&[][..], |saved| &saved.splits);
         // splits are numbered from 0, and a checkpoint forgets those that the source no longer has
-        let has_forgotten = splits.last().is_some_and(|last| last.number as usize >= splits.len());
+        let has_forgotten = splits.last().is_some_and(|last| last.number as usize >= splits.len())
+            && !(self.options.recompute && self.with_other_input.contains(table));
         let read: Vec<&SplitState> = splits.iter().filter(|split| end_of(split) > 0).collect();
         let lacks_rows = format!("table \"{table}\" no longer has all of them");
         let gap = Supply::Gone(Gone { reason: lacks_rows.clone(), is_gap: true });

@@ -12,16 +12,17 @@ use super::catch_up::splits_between;
 use super::derived::is_derived;
 use super::history::History;
 use super::inexact::ageing_steps;
-use super::roles::{PastSplit, holds_rows, input_states};
+use super::roles::{PastSplit, holds_rows, input_states, is_append_only};
 use crate::changed_inputs::ChangedInput;
 use crate::changed_sinks::{drop_outputs, first_unpublished, has_unpublished};
+use crate::renamed_sources::rename_sources;
 use highwater_checkpoint::decide::{Match, match_states};
 use highwater_checkpoint::manifest::{Manifest, StepState, StoredLineage};
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::copies::source_of;
-use highwater_plan::{Action, Emit, Lineage, Plan, SinkStep, StepId, is_volatile, upstream};
+use highwater_plan::{Action, Lineage, Plan, SinkStep, StepId, is_volatile, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The splits with which the sources of one step read their rows again.
@@ -72,6 +73,7 @@ impl Undo {
         let mut earlier = history.savepoints()?;
         // Without descriptors, a savepoint does not show which of several similar definitions it is of.
         earlier.retain(|(_, saved)| saved.epoch < newest.epoch && saved.has_descriptors);
+        earlier.iter_mut().for_each(|(_, saved)| _ = rename_sources(saved, plan));
         let chosen = choose_savepoint(&earlier, plan, &lineages, context)?;
         let later = earlier.split_off(chosen.map_or(0, |index| index + 1));
         let savepoint = earlier.pop();
@@ -126,11 +128,6 @@ impl Undo {
         };
         self.later.iter().rev().filter_map(with_lineage)
     }
-}
-
-/// True if `sink`, step `id`, can only be added to.
-pub(super) fn is_append_only(plan: &Plan, id: StepId, sink: &SinkStep) -> bool {
-    !sink.replaces_by_key() && plan.steps[id].emit != Emit::Updating
 }
 
 /// The step that wrote the target of sink `id` at the checkpoint `manifest`. A target without a name is known only by its step.
@@ -360,10 +357,16 @@ impl Finder<'_> {
 
         let mut since = Some(BTreeMap::new());
         for (shard, first) in unpublished {
-            let Some(published) = history.before(first)?.or_else(|| untouched_since.cloned()) else {
+            let mut published = history.before(first)?.or_else(|| untouched_since.cloned());
+            // A slow target is further behind than the log reaches. Appended rows need only the positions of that time, and no state.
+            if published.is_none() && is_append_only {
+                published = history.before_records(&self.undo.checkpoint, name, shard, first)?;
+            }
+            let Some(mut published) = published else {
                 since = None;
                 break;
             };
+            rename_sources(&mut published, plan);
             since.iter_mut().for_each(|since| _ = since.insert(shard, published.epoch));
             self.undo.published.insert(published.epoch, published);
         }

@@ -8,6 +8,7 @@
 use super::child_process::Supervised;
 use super::stale_secrets::RefusalTimer;
 use crate::cli::signals::Signals;
+use crate::cli::start_flags::StartFlags;
 use highwater_checkpoint::control::{RequestedRepairs, StopRequest};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
@@ -24,13 +25,6 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread;
-
-/// Options with a value that only the first generation gets: later ones resume from checkpoints of their own.
-const FIRST_START_OPTIONS: [&str; 6] =
-    ["--reprocess", "--from-savepoint", "--fall-back-to", "--refill", "--skip-record", "--reset-watermark"];
-/// Options without a value that only the first generation gets.
-const FIRST_START_FLAGS: [&str; 6] =
-    ["--save-first", "--accept-gap", "--allow-dropped-state", "--from-now", "--recompute", "--undo"];
 
 /// Runs `plan`, generation after generation, until it ends. `signals` are forwarded to its process.
 pub fn supervise(
@@ -153,16 +147,17 @@ fn generation(first: bool, environment: &ChildEnvironment, supervised: &Supervis
     Ok(End::of(status))
 }
 
-/// The arguments of this process, for a child. Later generations do not get [`FIRST_START_OPTIONS`] and [`FIRST_START_FLAGS`].
+/// The arguments of this process, for a child. Only the `first` generation gets the flags of a start: later ones resume from checkpoints
+/// of their own.
 fn arguments(first: bool) -> Vec<OsString> {
+    let mut of_start = StartFlags::names();
+    of_start.push(("--fall-back-to".to_owned(), true));
     let mut kept = Vec::new();
     let mut given = std::env::args_os().skip(1);
     while let Some(argument) = given.next() {
-        let text = argument.to_string_lossy().into_owned();
-        let once = FIRST_START_OPTIONS.iter().find(|once| text == **once || text.starts_with(&format!("{once}=")));
-        match once {
-            Some(once) if !first => drop((text == **once).then(|| given.next())),
-            None if !first && FIRST_START_FLAGS.contains(&text.as_str()) => {}
+        let text = argument.to_string_lossy();
+        match of_start.iter().find(|(flag, _)| text.split('=').next() == Some(flag)) {
+            Some((flag, takes_value)) if !first => drop((*takes_value && text == **flag).then(|| given.next())),
             _ => kept.push(argument),
         }
     }

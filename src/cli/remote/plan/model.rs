@@ -1,5 +1,6 @@
 //! The plan of a project. Its JSON is both the output for programs and the file of a saved plan.
 
+use crate::cli::start_flags::{ALLOW_DROPPED_STATE, FROM_NOW, RECOMPUTE};
 use clap::Args;
 use highwater_core::error::{Error, Result};
 use highwater_server::definition::diff::Diff;
@@ -24,8 +25,7 @@ pub struct PlanOptions {
     /// Allow removing or retyping a column that another pipeline reads, or its last writer
     #[arg(long)]
     pub allow_broken_readers: bool,
-    /// Recompute all results of older queries, also over append-only input, and correct their sinks
-    #[arg(long, help_heading = "Checkpoints", conflicts_with = "from_now")]
+    #[arg(long, help = RECOMPUTE, help_heading = "Checkpoints", conflicts_with = "from_now")]
     pub recompute: bool,
     /// Reprocess all input of the pipelines that read a recomputed append-only view; their sinks keep the rows that they have
     #[arg(long, help_heading = "Checkpoints")]
@@ -33,11 +33,9 @@ pub struct PlanOptions {
     /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
     #[arg(long, value_name = "PIPELINE.TABLE", help_heading = "Checkpoints", conflicts_with = "from_now")]
     pub refill: Vec<String>,
-    /// Do not read sources again to backfill new queries, and do not recompute changed ones
-    #[arg(long, help_heading = "Checkpoints")]
+    #[arg(long, help = FROM_NOW, help_heading = "Checkpoints")]
     pub from_now: bool,
-    /// Allow dropping state that neither other state nor a snapshot can give again
-    #[arg(long, help_heading = "Checkpoints")]
+    #[arg(long, help = ALLOW_DROPPED_STATE, help_heading = "Checkpoints")]
     pub allow_dropped_state: bool,
     /// Continue even if some input is no longer available, such as records that a topic has deleted
     #[arg(long, help_heading = "Checkpoints")]

@@ -38,7 +38,7 @@ fn advice_for_a_recreated_topic_starts_over_or_adds_its_records() {
 
 #[test]
 fn advice_for_a_deleted_topic_keeps_the_results_and_reads_the_others_once() {
-    for (flag, topics) in [("--accept-gap", "a;b"), ("--allow-dropped-state", "a")] {
+    for (flag, topics) in [("--accept-gap", "a;b"), ("--from-now", "a")] {
         let broker = broker_with(&[("a", 1), ("b", 1)]);
         let at = broker.address();
         send(&at, "a", 1);

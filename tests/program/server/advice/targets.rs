@@ -71,7 +71,7 @@ fn advice_for_an_emptied_target_refills_it() {
 fn advice_for_a_target_with_the_rows_of_an_earlier_key_refills_it() {
     let target = Target::fill();
     target.define("m", "n + 5, 100 * n");
-    target.machine.follow("submit p.sql --wait");
+    target.machine.follow("submit p.sql --wait --from-now");
 
     target.machine.follow(&format!("submit p.sql --wait {}", target.note_of("status").flag("--refill", 1)));
     target.expect_rows("6|100 7|200");
@@ -134,21 +134,21 @@ fn advice_for_a_refused_row_without_a_server_undoes_the_change() {
         let next = rows.split(' ').count() as u64;
         machine.append(next..next + 1);
         target.define("n", columns);
-        let _run = machine.run_by_hand(&format!("{run} --save-first"));
+        let _run = machine.run_by_hand(run);
         target.expect_rows(rows);
         machine.follow(stop);
     }
     machine.append(5..6);
-    let flag = machine.provoke(&format!("{run} --no-restart")).flag("--undo", 0);
+    machine.provoke(&format!("{run} --no-restart"));
 
     target.define("n", "n, 10 * n");
-    let _run = machine.run_by_hand(&format!("{run} {flag}"));
+    let _run = machine.run_by_hand(run);
     target.expect_rows("1|10 2|20 3|30 4|40 5|50");
 }
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn advice_for_a_row_that_is_refused_right_after_a_change_needs_no_savepoint() {
+fn a_row_that_is_refused_right_after_a_change_is_computed_again_by_the_former_definition() {
     let target = Target::new();
     let machine = &target.machine;
     let run = "run p.sql --set checkpoint_store=own";
@@ -161,8 +161,8 @@ fn advice_for_a_row_that_is_refused_right_after_a_change_needs_no_savepoint() {
 
     machine.append(4..6);
     target.define("n", "n, 99 * n");
-    let flag = machine.provoke(&format!("{run} --no-restart")).flag("--undo", 0);
+    machine.provoke(&format!("{run} --no-restart"));
     target.define("n", "n, 10 * n");
-    let _run = machine.run_by_hand(&format!("{run} {flag}"));
+    let _run = machine.run_by_hand(run);
     target.expect_rows("1|10 2|20 3|30 4|40 5|50");
 }

@@ -2,9 +2,12 @@
 
 use super::followers::{BROKEN, FROZEN_TIMEOUT, OBSTRUCTED};
 use super::{BACKFILL, FAULTS, MACHINES, RESTORE, TICK, World, pipeline};
+use highwater::error::Error;
 use highwater_server::cluster::log::ClusterLog;
-use highwater_server::cluster::record::{Deployment, Event, FollowerPhase, Spec};
+use highwater_server::cluster::record::{Deployment, Ended, Event, FollowerPhase, Outcome, Spec, Upgrade};
 use highwater_server::cluster::state::{Attempt, Pipeline};
+use highwater_server::problem::Problem;
+use highwater_server::restarts::Restarts;
 use highwater_testkit::depth;
 use std::time::Duration;
 
@@ -141,6 +144,30 @@ fn a_version_that_fails_or_is_called_off_leaves_the_running_attempt_alone() {
     scene.run_until(|scene| scene.world.now > end);
     assert_eq!(scene.world.trouble(&scene.log.state()), None);
     assert_eq!((scene.pipeline().attempts.len(), scene.longest_gap), (1, Duration::ZERO));
+}
+
+#[test]
+fn retries_never_turn_a_return_back_into_the_later_version() {
+    let mut scene = Scene::new(0, &version(2));
+    scene.run_until_version(2);
+    for (previous, is_rolled_back) in [(1, true), (3, false)] {
+        let mut known = scene.pipeline();
+        let mut attempt = known.attempts.pop_back().unwrap();
+        let end = Ended {
+            how: Outcome::Failed,
+            error: Some(Problem::of(&Error::unavailable("the disk is full"))),
+            checkpoint: attempt.checkpoint,
+            restart: true,
+            pause_ms: 0,
+            restarts: Restarts::default(),
+            is_undone: false,
+        };
+        attempt.end = Some((0, 0, end));
+        known.attempts = vec![attempt; 3].into();
+        let upgrade = Upgrade { savepoint: true, previous: Some(version(previous).deployment()) };
+        known.spec.as_mut().unwrap().spec.upgrade = Some(upgrade);
+        assert_eq!(known.rollback().is_some(), is_rolled_back, "after version {previous}");
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use super::{TOTALS, World, keyed, rows_of_view, view, wait_for_rows};
 use crate::support::landing::{Run, net_rows};
 use crate::support::pipeline::plan;
-use Step::{Gives, Prepare, Refused, Runs, Silent, Warns};
+use Step::{Gives, Prepare, Refused, Runs, Silent};
 use highwater::connector::Context;
 use highwater::time::SystemClock;
 use highwater_checkpoint::legacy::translate;
@@ -24,8 +24,6 @@ enum Step<'a> {
     Runs(&'a str, &'a str),
     /// The error and its advice contain the parts of this text between `…`.
     Refused(&'a str, &'a str, &'a str),
-    /// A start without flags would warn like this.
-    Warns(&'a str, &'a str),
     /// A start without flags would neither warn nor leave an output inexact.
     Silent(&'a str),
     Prepare(fn(&mut World)),
@@ -109,7 +107,6 @@ fn check(first: &str, script: &[Step]) -> World {
                 let said = error.each().map(|error| format!("{error}: {}\n", error.advice().unwrap_or_default()));
                 assert_says(&said.collect::<String>(), expected);
             }
-            Warns(definition, expected) => assert_says(&warnings(decide(&mut world, definition)), expected),
             Silent(definition) => assert_eq!(warnings(decide(&mut world, definition)), "", "{definition}"),
             Prepare(prepare) => prepare(&mut world),
             Gives(definition, flags, expected) => {
@@ -153,6 +150,11 @@ fn files(name: &str, folder: &str, options: &str) -> String {
 fn log(query: &str) -> String {
     format!("INSERT INTO log {query};")
 }
+
+const REPLACE_EVENTS: Step = Prepare(|world| {
+    fs::write(world.folder.path().join("new.csv"), "").unwrap();
+    fs::rename(world.folder.path().join("new.csv"), world.folder.path().join("events.csv")).unwrap();
+});
 
 const AGES: &str = "SELECT team, sum(age) FROM users GROUP BY team";
 const ADULT_AGES: &str = "SELECT team, sum(age) FROM users WHERE age > 25 GROUP BY team";
@@ -223,19 +225,14 @@ fn checkpoints_remember_inexact_outputs_until_they_are_recomputed() {
 #[test]
 fn following_the_advice_about_dropped_state_gives_right_results() {
     let (sums, maxima) = (&view("v", TOTALS), &view("v", "SELECT amount % 2, max(amount) FROM events GROUP BY 1"));
+    check(sums, &[Silent(maxima), Gives(maxima, "", "v: 1 9")]);
     let refused =
-        Refused(maxima, "", "GROUP BY user_id for view \"v\" would be dropped … change the definition back, or pass");
-    check(sums, &[refused, Gives(sums, "", "v: 1 1, 2 16"), refused, Gives(maxima, DROP, "v: 1 9")]);
+        Refused(maxima, "", "view \"v\" needs the rows … change the query back, or pass --from-now, which drops");
+    check(sums, &[REPLACE_EVENTS, refused, Gives(maxima, "--from-now --accept-gap", "v: 1 7")]);
 
     let distinct = &view("v", "SELECT user_id, sum(amount), count(DISTINCT amount) FROM events GROUP BY 1");
-    check(
-        sums,
-        &[
-            Refused(&log("SELECT id, amount FROM events"), "--recompute", "view \"v\" would be dropped"),
-            Refused(distinct, "", "--recompute: the sources still have all rows"),
-            Gives(distinct, "--recompute", "v: 1 1 1, 2 16 2"),
-        ],
-    );
+    check(sums, &[Gives(distinct, "", "v: 1 1 1, 2 16 2")]);
+    check(sums, &[Gives(&log("SELECT id, amount FROM events"), "", "log: 0 1, 1 9, 2 7")]);
 
     let by_parity = "SELECT id % 2, sum(age) FROM users GROUP BY 1";
     let changelog = |query| {
@@ -243,7 +240,7 @@ fn following_the_advice_about_dropped_state_gives_right_results() {
             "CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'file', 'path' = '@/x/', 'format' = 'debezium-json'); INSERT INTO a {query};"
         )
     };
-    let advice = "written to table \"a\" cannot be retracted … another name and an empty target";
+    let advice = "table \"a\" cannot be corrected … another name and an empty target";
     check(
         &changelog(AGES),
         &[Refused(&changelog(by_parity), "", advice), Gives(&log(by_parity), "", "log: 0 60, 1 30")],
@@ -275,14 +272,21 @@ fn following_the_advice_about_dropped_state_gives_right_results() {
     check(&quotients("(team - 1)"), &[refused, Gives(guarded, REPROCESS, "v: 3 70")]);
 
     let first = &sales("sales", "events.csv");
-    let advice = "table \"sales\" … keep the old name, and add the new one with CREATE VIEW";
-    let with_view = &first.replace("summed", "orders");
-    check(first, &[Refused(&sales("orders", "events.csv"), "", advice), Gives(with_view, "", "t: 0 17")]);
+    let renamed = &sales("orders", "events.csv");
+    check(first, &[Gives(renamed, "", "t: 0 17"), Gives(first, "", "t: 0 24")]);
 
     let other = &sales("sales", "other.csv");
     let write_other = Prepare(|world| fs::write(world.folder.path().join("other.csv"), "0,1,100\n").unwrap());
-    let refused = Refused(other, "", "--reprocess beginning recomputes … --allow-dropped-state adds those rows");
-    check(first, &[write_other, refused, Gives(other, DROP, "t: 0 110"), Gives(other, REPROCESS, "t: 0 100")]);
+    let choice = "pass --recompute if the new input replaces … pass --from-now if it continues";
+    check(first, &[write_other, Refused(other, DROP, choice), Gives(other, "--from-now", "t: 0 110")]);
+    check(first, &[write_other, Gives(other, "--recompute", "t: 0 100"), Silent(other)]);
+    let successor = &sales("orders", "other.csv");
+    let refused =
+        Refused(successor, "", "table \"t\" reads table \"orders\" in place of table \"sales\" … --recompute");
+    check(first, &[write_other, refused, Gives(successor, "--recompute", "t: 0 100")]);
+    let [copy, other_copy] = &[first, other].map(|sums| sums.clone() + &log("SELECT id, amount FROM sales"));
+    let refused = Refused(other_copy, "--recompute", "table \"log\" may get rows twice … --from-now");
+    check(copy, &[write_other, refused, Gives(other_copy, "--from-now", "log: 0 1, 0 100, 1 9")]);
 
     let finish = Prepare(|world| _ = start(world, &sales("sales", "events.csv"), "").drain());
     let added = &format!("{other} {}", view("v", "SELECT amount FROM sales"));
@@ -292,6 +296,7 @@ fn following_the_advice_about_dropped_state_gives_right_results() {
             write_other,
             finish,
             Refused(other, "", "has finished … --reprocess beginning"),
+            Refused(&first.replace("sum(amount)", "sum(id)"), "", "its changed queries would get no rows"),
             Refused(
                 &added.replace("other.csv", "events.csv"),
                 "",
@@ -305,19 +310,15 @@ fn following_the_advice_about_dropped_state_gives_right_results() {
 #[test]
 fn following_the_advice_about_earlier_rows_gives_right_results() {
     let (sums, large) = (&view("v", TOTALS), &view("v", LARGE_TOTALS));
-    let warns =
-        Warns(large, "holds rows of the old query (a filter … --recompute … view \"v\" holds results of an earlier");
-    check(sums, &[warns, Gives(large, "", "v: 1 1, 2 16"), Gives(large, "--recompute", "v: 2 23")]);
+    check(sums, &[Silent(large), Gives(large, "", "v: 2 16")]);
+    check(sums, &[Gives(large, "--from-now", "v: 1 1, 2 16"), Gives(large, "--recompute", "v: 2 23")]);
 
-    let replace_events = Prepare(|world| {
-        fs::write(world.folder.path().join("new.csv"), "").unwrap();
-        fs::rename(world.folder.path().join("new.csv"), world.folder.path().join("events.csv")).unwrap();
-    });
-    let refused = Refused(large, "--recompute", "--accept-gap computes it from the rows that are left");
-    check(sums, &[replace_events, refused, Gives(large, "--recompute --accept-gap", "v: 2 7")]);
+    let advice = "view \"v\" needs the rows … pass --from-now, which keeps … --recompute --accept-gap computes it";
+    let refused = [Refused(large, "", advice), Refused(large, "--recompute", advice)];
+    check(sums, &[REPLACE_EVENTS, refused[0], refused[1], Gives(large, "--recompute --accept-gap", "v: 2 7")]);
     let added = &format!("{sums} {}", keyed("t", "SELECT 0, max(amount) FROM events"));
     let refused = Refused(added, "", "table \"t\" needs the rows … --accept-gap gives it the rows that are left");
-    check(sums, &[replace_events, refused, Gives(added, "--accept-gap", "t: 0 7")]);
+    check(sums, &[REPLACE_EVENTS, refused, Gives(added, "--accept-gap", "t: 0 7")]);
 
     let forgetting = &format!("SET 'table.exec.state.ttl' = '1 h'; {}", keyed("t", TOTALS));
     let added = &format!("{forgetting} {}", keyed("t2", TOTALS));
@@ -341,14 +342,16 @@ fn following_the_advice_about_earlier_rows_gives_right_results() {
 
     let shared = |query| keyed("t", TOTALS) + &view("v", query);
     let left = &shared(LARGE_TOTALS);
-    check(
-        &shared(TOTALS),
-        &[Refused(left, "--from-now", "would lose … remove --from-now"), Gives(left, "", "v: 2 16")],
-    );
+    check(&shared(TOTALS), &[Gives(left, "", "v: 2 16")]);
 
     let lookup = "SELECT amount, age FROM events JOIN users FOR SYSTEM_TIME AS OF PROCTIME() AS u ON user_id = u.id WHERE amount > 1";
     let added = &format!("{sums} {}", keyed("t", lookup));
     check(sums, &[Refused(added, "", "still empty … --reprocess beginning"), Gives(added, REPROCESS, "t: 7 20, 9 20")]);
+
+    let [looked_up, edited] = &[lookup, &lookup.replace("amount > 1", "amount > 6")].map(|query| keyed("t", query));
+    let refused =
+        Refused(edited, "", "table \"t\" is not computed again unless … a lookup … pass --from-now … --recompute");
+    check(looked_up, &[refused, Gives(edited, "--from-now", "t: 7 20, 9 20")]);
 }
 
 #[test]

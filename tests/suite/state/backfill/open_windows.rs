@@ -8,15 +8,13 @@ const SUMS: &str =
     "SELECT min(id) AS id, sum(amount) AS total FROM tumble(events, ts, INTERVAL '3' SECOND) GROUP BY window_start";
 
 #[test]
-fn adding_or_removing_emit_changes_needs_recompute() {
+fn adding_or_removing_emit_changes_recomputes_the_windows() {
     let closed = view("sums", SUMS);
     let open = view("sums", &format!("{SUMS} EMIT CHANGES"));
     let mut world = World::new();
     world.run(&closed, StartOptions::default(), &[(1, 1); 7]).stop();
     for (statement, expected) in [(open, &["0 3", "3 3", "6 2"][..]), (closed, &["0 3", "3 3"])] {
-        let error = format!("{:?}", world.start(&statement, StartOptions::default()).error());
-        assert!(error.contains("EMIT CHANGES was added or removed") && error.contains("--recompute"), "{error}");
-        let run = world.run(&statement, with(|options| options.recompute = true), &[(1, 1)]);
+        let run = world.run(&statement, StartOptions::default(), &[(1, 1)]);
         run.wait_until("the recomputed view", || rows_of_view(&run, "sums") == expected);
         run.stop();
     }

@@ -4,15 +4,15 @@ use super::*;
 use highwater_checkpoint::savepoint;
 
 fn change_options() -> StartOptions {
-    with(|options| (options.save_first, options.drop_state) = (true, true))
+    with(|options| options.from_now = true)
 }
 
 fn undo_options() -> StartOptions {
-    with(|options| (options.save_first, options.undo) = (true, true))
+    with(|options| options.undo = true)
 }
 
 /// The number of records that `run` has read a second time.
-fn reread_rows(run: &Run) -> u64 {
+pub(super) fn reread_rows(run: &Run) -> u64 {
     let facts = run.running.metrics().facts();
     facts.steps.iter().flat_map(|step| &step.workers).map(|worker| worker.reread_rows).sum()
 }

@@ -29,7 +29,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The [interval](Rules::check_interval) for a target that can tell whether it has lost its marker.
 pub const MARKER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-const UNDO_ADVICE: &str = "if the last change is the cause, run the former definition with --undo";
+const UNDO_ADVICE: &str = "if the last change is the cause, run the former definition, which computes these rows again";
 
 const SKIP_ADVICE: &str = "start with --skip-refused to continue without such records, which loses them";
 

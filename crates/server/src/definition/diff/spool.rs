@@ -218,8 +218,8 @@ fn input_notes(epochs: &Epochs, scans: &Scans, options: BackfillOptions) -> Vec<
             from_state.join(", "),
             checkpoint.epoch
         )),
-        None if !options.recompute => notes.push(
-            "these are the pipeline's first epochs, so all results are computed from scratch, as --recompute would"
+        None if options.from_now => notes.push(
+            "these are the pipeline's first epochs, so all results are computed from scratch, unlike with --from-now"
                 .to_owned(),
         ),
         _ => {}

@@ -42,7 +42,7 @@ impl Planner<'_> {
         }
         let key = &table.primary_key;
         if !updating && on_conflict.iter().all(|on| *on == OnConflict::Deduplicate) {
-            self.warn_of_moving_keys(&stream, &table, sink.as_ref());
+            self.refuse_moving_keys(&stream, &table, sink.as_ref())?;
         }
         let has_events =
             sink.writes_events() && on_conflict.is_empty() && self.carry_events(&mut stream, &columns, key)?;
@@ -128,20 +128,25 @@ impl Planner<'_> {
         Ok(sink)
     }
 
-    /// Warns if a key of the append-only `stream` may move to another target of `sink`: no retraction deletes it from the former one.
-    fn warn_of_moving_keys(&mut self, stream: &Stream, table: &connector::Table, sink: &dyn Sink) {
-        let Some(column) = sink.destination_column() else { return };
+    /// Refuses the append-only `stream` if a key may move to another target of `sink`: no retraction would delete it from the former one.
+    fn refuse_moving_keys(&self, stream: &Stream, table: &connector::Table, sink: &dyn Sink) -> Result<()> {
+        let Some(column) = sink.destination_column() else { return Ok(()) };
         let is_source = |id: StepId| matches!(self.steps[id].action, Action::Source(_));
-        if upstream(&self.steps, stream.base, stateless_inputs).any(is_source)
-            && may_move_keys(&self.steps, stream.base, sink, &table.primary_key)
+        if !upstream(&self.steps, stream.base, stateless_inputs).any(is_source)
+            || !may_move_keys(&self.steps, stream.base, sink, &table.primary_key)
         {
-            self.warnings.push(format!(
-                "table '{}' gets append-only rows, so a key that comes again with another '{}' stays in the former one. To delete it there, \
-                 keep the last row of each key with ROW_NUMBER(), or read the source as upserts",
-                table.name,
-                table.schema.field(column).name()
-            ));
+            return Ok(());
         }
+
+        let column = table.schema.field(column).name();
+        let error = Error::invalid(format!(
+            "table '{}' gets append-only rows, so a key that comes again with another '{column}' would stay in the former one",
+            table.name
+        ));
+        Err(error.help(
+            "keep the last row of each key with ROW_NUMBER(), or read the source as upserts; if no key ever moves, name the key in \
+             'key.fields' in place of the PRIMARY KEY",
+        ))
     }
 
     /// Warns if `sink`, which gets changes, could wait for checkpoints but is told not to.

@@ -146,6 +146,7 @@ impl Planner<'_> {
         let roles = schema.fields().iter().enumerate().map(role).collect();
         let action = Action::Source(SourceStep {
             table: table.source_name(),
+            first_name: None,
             connector: connector_name(definition).to_owned(),
             source,
             format_options: format_options(options),

@@ -43,6 +43,7 @@ impl Planner<'_> {
         let positions = self.query.context.carry != Carry::Nothing;
         let action = Action::Source(SourceStep {
             table: "values".into(),
+            first_name: None,
             connector: "values".into(),
             source: Arc::new(Values::new(rows)?),
             columns: columns.collect(),

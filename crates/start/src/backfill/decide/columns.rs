@@ -121,6 +121,7 @@ impl Decider<'_> {
                      changes, and would miss those since the checkpoint",
                     self.captions[id], self.captions[output]
                 ));
+                self.refused.insert(id);
                 self.decision.refusals.push(error.help(
                     "declare the table a second time for the new query; --accept-gap takes the snapshot in their place, and loses them",
                 ));

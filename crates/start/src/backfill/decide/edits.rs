@@ -17,6 +17,13 @@ impl Decider<'_> {
         self.edited.contains_key(&id) || self.stored.get(&id).is_some_and(|stored| stored.rows.is_empty())
     }
 
+    /// True if step `id` is a sink with a key or a changelog, and writes another target than before.
+    pub(super) fn has_new_target(&self, id: StepId) -> bool {
+        matches!(self.plan.steps[id].action, Action::Sink(_))
+            && matches!(self.sink_changes.of(id), SinkChange::Moved(_))
+            && !self.is_continued_sink(id)
+    }
+
     pub(super) fn find_edits(&mut self) {
         let plan = self.plan;
         let traces = plan.traces();
@@ -35,6 +42,11 @@ impl Decider<'_> {
                 _ => continue,
             };
             self.edited.extend(edit.map(|edit| (id, edit)));
+            // Lineages do not cover the input that a table names.
+            if self.options.recompute && self.with_other_input.contains(&id) {
+                self.edited.entry(id).or_insert_with(|| "a table upstream reads another input".to_owned());
+                self.stored.entry(id).and_modify(|stored| stored.keys.clear());
+            }
             if self.upstream(id).skip(1).any(|before| reordered.contains(&before)) {
                 self.edited.entry(id).or_insert_with(|| "a ranking may break ties differently".to_owned());
                 self.stored.entry(id).and_modify(|stored| {

@@ -10,9 +10,9 @@ pub(super) use catching_up::Need;
 use super::Decider;
 use crate::backfill::derived::is_derived;
 use crate::backfill::history::History;
-use crate::backfill::roles::{Correction, KnownKeys, holds_rows};
+use crate::backfill::roles::{Correction, KnownKeys, holds_rows, is_append_only};
 use crate::backfill::sink_keys::KeyedSink;
-use crate::backfill::undo::{Undo, is_append_only, step_of_target};
+use crate::backfill::undo::{Undo, step_of_target};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_core::error::Result;
@@ -160,7 +160,7 @@ impl<'a> Decider<'a> {
     /// The keys that sink `id` had at the checkpoint `manifest`.
     fn keys_in(&self, manifest: &Manifest, id: StepId) -> Option<SinkKeys> {
         let sink = KeyedSink::of(self.plan, id)?;
-        sink.with_present_columns(manifest.sink_keys.get(step_of_target(manifest, self.plan, id)?)?)
+        sink.with_present_columns(manifest.keys_of(step_of_target(manifest, self.plan, id)?)?)
     }
 
     /// The keys that sink `id` has got since its last edit before the checkpoint `manifest`, and the query that this edit has replaced.

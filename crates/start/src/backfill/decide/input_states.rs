@@ -2,9 +2,8 @@
 
 use super::Decider;
 use crate::backfill::roles::{back_to_state, holds_rows, input_states, retracts};
-use highwater_core::error::Error;
 use highwater_plan::state::Kind;
-use highwater_plan::{Action, StepId, upstream};
+use highwater_plan::{Action, StepId};
 use std::collections::BTreeSet;
 
 impl Decider<'_> {
@@ -60,25 +59,5 @@ impl Decider<'_> {
         let restoring = steps.filter(|step| !self.suppliers.empty.contains(step));
         let restored: BTreeSet<&String> = restoring.filter_map(|step| self.states.get(&step)).collect();
         self.stored.get(&id)?.input_states.iter().find(|state| !restored.contains(state))
-    }
-
-    /// Refuses to let an existing sink or view go from a state that it shared to one without a past. That drops no state, but loses its results.
-    pub(super) fn refuse_lost_results(&mut self) {
-        let steps = &self.plan.steps;
-        let before = |id: StepId| upstream(steps, id, |step| &step.inputs);
-        for output in self.plan.outputs().filter(|output| self.stored.contains_key(output)) {
-            let loss = before(output).find_map(|id| {
-                let new = input_states(self.plan, id).find(|new| self.decision.incomplete.contains(new))?;
-                Some((&self.captions[new], self.lost_state(id, before(id))?))
-            });
-            // a state that no step restores is refused as dropped
-            let is_shared = |(_, old): &(_, &String)| self.states.values().any(|state| state == *old);
-            let Some((new, _)) = loss.filter(is_shared) else { continue };
-            let error = Error::invalid(format!(
-                "{} would lose its results so far: it no longer shares the state of another query, and {new} starts without a backfill",
-                self.captions[output]
-            ));
-            self.decision.refusals.push(error.help("remove --from-now to rebuild the results from the sources, if these still have the rows; or add --allow-dropped-state to discard the results"));
-        }
     }
 }

@@ -1,10 +1,10 @@
 //! Finds the keys that each sink had at the checkpoint, and decides how the run goes on recording them (ADR 48).
 
 use super::{Decider, GoingBack};
-use crate::backfill::roles::{KeyRecord, LogRole, back_to_state, holds_rows};
+use crate::backfill::roles::{Correction, KeyRecord, LogRole, back_to_state, holds_rows};
 use crate::backfill::sink_keys::KeyedSink;
 use crate::changed_sinks::SinkChange;
-use highwater_checkpoint::sink_keys::{RECENT_KEYS_MAX, SinkKeys};
+use highwater_checkpoint::sink_keys::{RECENT_KEYS_MAX, RecentKeys, SinkKeys};
 use highwater_plan::copies::keeps_only_keys;
 use highwater_plan::{Action, StepId};
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ impl Decider<'_> {
     /// True if the target of sink `id` had the keys that the present query gives.
     pub(super) fn has_same_keys(&self, id: StepId) -> bool {
         let stored = self.stored.get(&id).or_else(|| self.suppliers.manifest.lineages.get(self.former_name(id)?));
-        stored.is_some_and(|stored| stored.keys == self.lineages[&id].keys)
+        stored.is_some_and(|stored| stored.keys == self.lineages[&id].keys) && self.has_same_routing(id)
     }
 
     fn stored_keys(&self, id: StepId) -> Option<&SinkKeys> {
@@ -31,7 +31,7 @@ impl Decider<'_> {
             let target = manifest.targets.former.iter().find(|target| target.is_written_by(sink))?;
             return Some(&target.kept_keys.as_ref()?.keys);
         }
-        manifest.sink_keys.get(self.former_name(id)?)
+        manifest.keys_of(self.former_name(id)?)
     }
 
     /// The keys that the target of sink `id` had at the checkpoint, with their columns in the order of the present key.
@@ -52,7 +52,8 @@ impl Decider<'_> {
     /// Describes how the PRIMARY KEY of sink `id` has changed, if its former keys are of no use for that reason.
     pub(super) fn describe_key_change(&self, id: StepId) -> Option<String> {
         let old = &self.stored_keys(id).filter(|_| self.former_keys(id).is_none())?.columns;
-        let new = &KeyedSink::of(self.plan, id)?.describe_columns(0..);
+        let sink = KeyedSink::of(self.plan, id).filter(|sink| sink.step.sink.destination_column().is_none())?;
+        let new = &sink.describe_columns(0..);
         let [old, new] = [old, new].map(|key| Vec::from_iter(key.iter().map(|column| column.name.as_str())).join(", "));
         Some(format!("its PRIMARY KEY has changed from ({old}) to ({new})"))
     }
@@ -74,28 +75,35 @@ impl Decider<'_> {
         }
     }
 
-    /// The log that lets a rollback delete what an edit has written to `sink`, whose other keys are not recorded.
+    /// The log of a limited number of keys for `sink`, whose keys no state bounds. It has all of them if the sink gets all its rows in this
+    /// run, and otherwise those that a rollback of its edit has to delete.
     fn log_of_recent_keys(&self, sink: &KeyedSink) -> Option<LogRole> {
         let manifest = self.suppliers.manifest;
-        let log = LogRole { sums_weights: false, ..self.new_log(sink) };
-        let is_changed = self.edited.contains_key(&sink.id) || self.with_other_input.contains(&sink.id);
-        if let Some(stored) = self.stored.get(&sink.id).filter(|_| is_changed) {
-            let query = if stored.rows.is_empty() { &stored.latest_query } else { &stored.rows };
+        let id = sink.id;
+        let backfill = &self.decision.backfill;
+        let is_first = self.is_new(id) && *self.sink_changes.of(id) == SinkChange::New;
+        let loses_other_keys = !matches!(backfill.corrected.get(&id), None | Some(Correction::OtherKeys))
+            || self.decision.empty_targets.contains_key(&id);
+        let is_complete = is_first || (loses_other_keys && !backfill.catch_up.keyed_sinks.contains(&id));
+
+        let is_changed = self.edited.contains_key(&id) || self.with_other_input.contains(&id);
+        if let Some(stored) = self.stored.get(&id).filter(|_| is_changed) {
             // An undo is logged, too, because the version that it returns to may be undone next.
-            let is_logged = !matches!(self.going_back, GoingBack::Restore { .. });
-            return is_logged.then(|| LogRole { replaced_query: Some(query.clone()), ..log });
+            let is_logged = is_complete || !matches!(self.going_back, GoingBack::Restore { .. });
+            return is_logged.then(|| self.new_log(sink).limited(stored.query().to_owned(), is_complete));
         }
-        let recent = manifest.recent_keys.get(self.former_name(sink.id)?)?;
-        let name = &recent.keys.state;
+        let recent = self.former_name(id).and_then(|name| manifest.recent_keys.get(name));
+        if is_complete {
+            let replaced_query = recent.map(|recent| recent.replaced_query.clone());
+            return Some(self.new_log(sink).limited(replaced_query.unwrap_or_default(), true));
+        }
+
+        let RecentKeys { replaced_query, is_complete, keys } = recent?;
         let sections = manifest.state.iter().flat_map(|object| &object.sections);
-        let entries: u64 = sections.filter(|section| section.step == *name).map(|section| section.rows).sum();
-        let replaced_query = Some(recent.replaced_query.clone());
-        (entries < RECENT_KEYS_MAX && recent.keys == sink.keys_in_log(name)).then(|| LogRole {
-            name: name.clone(),
-            is_new: false,
-            replaced_query,
-            ..log
-        })
+        let entries: u64 = sections.filter(|section| section.step == keys.state).map(|section| section.rows).sum();
+        let log = LogRole { name: keys.state.clone(), is_new: false, ..self.new_log(sink) };
+        (entries < RECENT_KEYS_MAX && *keys == sink.keys_in_log(&keys.state))
+            .then(|| log.limited(replaced_query.clone(), *is_complete))
     }
 
     /// An empty log for `sink`. Objects have the entries of dropped logs until they are folded, so it needs another name than these.

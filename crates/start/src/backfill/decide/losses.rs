@@ -1,9 +1,10 @@
-//! Finds the stored state that a plan may drop only with `--allow-dropped-state`.
+//! Finds the stored state that a plan gives up, and the part of that which needs `--allow-dropped-state`.
 //!
-//! [Derived](crate::backfill::derived) state is no loss, unless a sink or view that it has fed is left with wrong rows.
+//! An edit needs no such consent for the states of its queries: their results are computed again, or the edit is refused, and its savepoint
+//! has those of a removed query. [Derived](crate::backfill::derived) state is no loss, unless a sink or view that it has fed is left with
+//! wrong rows.
 
-use super::Decider;
-use crate::backfill::derived::is_derived;
+use super::{Change, Decider};
 use crate::backfill::dropped_tables::former_state;
 use crate::captions::{describe_outputs, describe_table};
 use crate::changed_sinks::is_sink_of_mirror;
@@ -31,7 +32,7 @@ impl Decider<'_> {
             });
             if !is_harmless {
                 let is_renamed = successor_of(removed, manifest, self.plan).is_some();
-                losses.push(Loss::new(what, if is_renamed { Advice::KeepName } else { Advice::Allow }));
+                losses.push(Loss::new(what, if is_renamed { Advice::KeepName } else { self.advice_for_query() }));
             }
         }
         let is_dropped = |state: &&StepState| {
@@ -50,6 +51,12 @@ impl Decider<'_> {
         losses.extend(dropped.into_iter().filter_map(|state| self.loss_of_dropped(state, &descriptors)));
         losses.extend(self.states.keys().filter_map(|id| self.loss_of_kept(*id, &descriptors[id])));
         losses
+    }
+
+    /// The way past the loss of a state that a query no longer has.
+    fn advice_for_query(&self) -> Advice {
+        let is_accepted = self.change == Change::Edit || self.options.from_now || self.options.recompute;
+        if is_accepted { Advice::Accepted } else { Advice::Allow }
     }
 
     /// True if step `id` keeps the rows of a table whose migrations a mirror follows.
@@ -72,15 +79,14 @@ impl Decider<'_> {
         if lineage.is_derived == Some(true) {
             let sink = self.former_outputs(lineage).find(|output| self.is_left_uncorrected(*output))?;
             let why = format!("the rows that the old query has written to {} cannot be retracted", self.captions[sink]);
-            if let Some(table) = self.refill_that_corrects(sink) {
-                return Some(Loss::unless_refilled(what, vec![table]).because([why]));
-            }
-            // `print` has no target that could be replaced
-            let has_target = self.plan.sinks().any(|(id, step)| id == sink && !step.target.name.is_empty());
-            return Some(Loss::new(what, if has_target { Advice::NewTarget } else { Advice::Allow }).because([why]));
+            return Some(Loss::new(what, self.advice_for_query()).because([why]));
         }
-        let is_replaced = self.is_replaced_completely(lineage, &BTreeMap::new());
-        if is_replaced && self.former_outputs(lineage).any(|output| self.is_told_to_recompute(output)) {
+        let is_inexact =
+            |id: StepId| self.decision.backfill.outdated.contains_key(&id) || self.decision.lossy.contains(&id);
+        let is_replaced = |output: &StepId| !self.upstream(*output).any(is_inexact) && self.change != Change::Unedited;
+        if !lineage.outputs.is_empty()
+            && self.former_outputs(lineage).filter(is_replaced).count() == lineage.outputs.len()
+        {
             return None;
         }
         let successors = new_steps.filter(|id| {
@@ -98,38 +104,7 @@ impl Decider<'_> {
             Some(id) => vec![format!("{} replaces it", self.captions[id])],
             None => Vec::new(),
         };
-        let uncorrected = self.former_outputs(lineage).filter(|output| self.is_left_uncorrected(*output));
-        let refills: BTreeMap<StepId, String> =
-            uncorrected.filter_map(|output| Some((output, self.refill_that_corrects(output)?))).collect();
-        if !refills.is_empty() && self.is_replaced_completely(lineage, &refills) {
-            return Some(Loss::unless_refilled(what, refills.into_values().collect()).because(why));
-        }
-        // --recompute would also affect other outdated queries, and may be refused for them
-        let advises_recompute = is_replaced && self.decision.backfill.outdated.is_empty();
-        Some(Loss::new(what, if advises_recompute { Advice::Recompute } else { Advice::Allow }).because(why))
-    }
-
-    /// True if all sinks and views that the state with this `lineage` has fed remain, and their queries are backfilled with all earlier input.
-    /// The sinks in `refills` count as corrected.
-    fn is_replaced_completely(&self, lineage: &StoredLineage, refills: &BTreeMap<StepId, String>) -> bool {
-        let backfill = &self.decision.backfill;
-        // a query over the present rows of keyed tables reads no source again, since their states have all of its input
-        let needs_no_source = |output: StepId| {
-            let is_table_or_derived = |id: StepId| {
-                !self.plan.steps[id].has_state() || source_of(self.plan, id).is_some() || is_derived(self.plan, id)
-            };
-            (self.is_told_to_recompute(output) || refills.contains_key(&output))
-                && !lineage.input_states.is_empty()
-                && self.upstream(output).all(is_table_or_derived)
-        };
-        let is_complete = |output: &StepId| {
-            (self.upstream(*output).any(|id| backfill.rereads.contains_key(&id)) || needs_no_source(*output))
-                && !self
-                    .upstream(*output)
-                    .filter(|id| !refills.contains_key(id))
-                    .any(|id| backfill.outdated.contains_key(&id) || self.decision.lossy.contains(&id))
-        };
-        !lineage.outputs.is_empty() && self.former_outputs(lineage).filter(is_complete).count() == lineage.outputs.len()
+        Some(Loss::new(what, self.advice_for_query()).because(why))
     }
 
     /// The loss of the rows of table `id`, which the plan still reads.
@@ -162,7 +137,8 @@ impl Decider<'_> {
         if source_of(self.plan, id).is_none() {
             let is_replaced = !differences.added.is_empty() && !differences.removed.is_empty();
             let what = format!("{} in {caption}", differences.removed.join(", "));
-            return (is_replaced && !self.suppliers.empty.contains(&id)).then(|| Loss::new(what, Advice::Allow));
+            return (is_replaced && !self.suppliers.empty.contains(&id))
+                .then(|| Loss::new(what, self.advice_for_query()));
         }
         // sinks without declared columns follow the type of their source, but their targets do not, and would round the new digits
         let is_rounded = |(old, new): (&StateColumn, &StateColumn)| match (&old.data_type, &new.data_type) {

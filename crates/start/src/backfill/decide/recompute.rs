@@ -1,10 +1,11 @@
-//! Chooses the changed steps that are recomputed without `--recompute`.
+//! Chooses the changed steps that are recomputed without `--recompute`, and notes why any other is not.
 //!
 //! A query is recomputed as a whole or not at all, because a recomputed step replays its rows to all its readers. So is a group of
-//! queries that share a changed step. Nothing here refuses a start: a query that is not chosen keeps its rows, with a warning.
+//! queries that share a changed step.
 
-use super::{Decider, EARLIER_RELEASE};
+use super::{Change, Decider};
 use crate::backfill::derived::{depends_on_history, is_derived};
+use crate::backfill::refusal::{Reason, Unrepeatable};
 use crate::backfill::roles::{holds_rows, input_states, retracts};
 use crate::backfill::supply::{Supplies, Supply};
 use highwater_core::error::Result;
@@ -23,16 +24,22 @@ impl Decider<'_> {
         if self.options.recompute || self.suppliers.manifest.predates_lineages() {
             return Ok(());
         }
-        let is_affected = |output: &StepId| self.upstream(*output).any(|id| self.is_outdated(id));
+        let is_affected =
+            |output: &StepId| self.has_new_target(*output) || self.upstream(*output).any(|id| self.is_outdated(id));
         let affected: BTreeMap<StepId, BTreeSet<StepId>> =
             self.plan.outputs().filter(is_affected).map(|output| (output, self.steps_to_rebuild(output))).collect();
         // a restart of the same definition must not undo an earlier --from-now
-        let is_edited =
-            |output: &StepId| self.upstream(*output).any(|id| self.edited.contains_key(&id) || self.is_affected(id));
+        let is_edited = |output: &StepId| {
+            self.has_new_target(*output)
+                || self.upstream(*output).any(|id| self.edited.contains_key(&id) || self.is_affected(id))
+        };
+        let has_work = |output: &StepId| !self.takes_no_past(*output) || affected[output].len() > 1;
         let mut chosen: BTreeSet<StepId> = affected
             .keys()
             .copied()
-            .filter(|output| self.is_refilled(*output) || (!self.options.from_now && is_edited(output)))
+            .filter(|output| {
+                self.is_refilled(*output) || (!self.options.from_now && is_edited(output) && has_work(output))
+            })
             .collect();
         loop {
             let mut kept = BTreeSet::new();
@@ -43,10 +50,13 @@ impl Decider<'_> {
             }
             self.recomputed_by_default = chosen.iter().flat_map(|output| &affected[output]).copied().collect();
             let count = chosen.len();
-            for output in chosen.clone().into_iter().filter(|output| !self.is_refilled(*output)) {
+            for output in Vec::from_iter(chosen.iter().copied().filter(|output| !self.is_refilled(*output))) {
                 let steps = &affected[&output];
-                if !steps.is_disjoint(&kept) || !self.can_rebuild_exactly(output, steps)? {
+                let is_shared = !steps.is_disjoint(&kept);
+                let reason = self.reason_not_to_rebuild(output, steps)?.or(is_shared.then_some(Reason::OutdatedState));
+                if let Some(reason) = reason {
                     chosen.remove(&output);
+                    self.reasons.insert(output, reason);
                 }
             }
             if chosen.len() == count {
@@ -71,35 +81,64 @@ impl Decider<'_> {
         rebuilt
     }
 
-    /// True if rebuilding `steps` gives `output` the rows of a fresh run, and takes nothing from other queries.
-    fn can_rebuild_exactly(&self, output: StepId, steps: &BTreeSet<StepId>) -> Result<bool> {
-        let is_sink = matches!(self.plan.steps[output].action, Action::Sink(_));
-        let is_possible = match self.undo() {
-            // The history that these steps have recorded is the mistake. Their sink is corrected as far as it can be.
+    /// True if `output` is a sink whose rows are history, so that only the states before it are computed again.
+    fn takes_no_past(&self, output: StepId) -> bool {
+        let has_events = matches!(self.plan.steps[output].action, Action::Sink(_)) && self.plan.has_events(output);
+        self.is_continued_sink(output) || (has_events && !self.is_new(output) && !self.has_new_target(output))
+    }
+
+    /// The reason why rebuilding `steps` would not give `output` the rows of a fresh run, or would take something from other queries.
+    pub(super) fn reason_not_to_rebuild(&mut self, output: StepId, steps: &BTreeSet<StepId>) -> Result<Option<Reason>> {
+        let is_derived = steps.iter().all(|id| self.loses_no_history(*id));
+        let is_undo = self.undo().is_some();
+        // The history that the steps of an undo have recorded is the mistake. Their sink is corrected as far as it can be.
+        let is_allowed = match self.undo() {
             Some(undo) => steps.is_disjoint(&undo.unrepeatable),
-            None => {
-                steps.iter().all(|id| self.loses_no_history(*id))
-                    && (!is_sink || self.is_new(output) || self.can_correct(output))
-            }
+            None => is_derived || self.change != Change::Unedited,
         };
-        if !is_possible {
-            return Ok(false);
+        if !is_allowed {
+            return Ok(Some(Reason::Unrepeatable(Unrepeatable::Arrival)));
         }
 
         let mut suppliers = self.suppliers.clone();
         suppliers.empty.extend(steps);
-        let takers = steps.iter().filter(|id| if self.undo().is_some() { **id != output } else { **id == output });
-        for id in takers {
-            let supplies = suppliers.of_inputs(*id)?;
+        if self.reopens_by_default() {
+            suppliers.empty.extend(self.upstream(output).filter(|id| self.can_reopen(*id)));
+        }
+        let takes_past = !is_undo && !self.takes_no_past(output);
+        let mut reason = None;
+        for &id in steps.iter().filter(|id| (**id == output) == takes_past) {
+            let supplies = suppliers.of_inputs(id)?;
             let disturbs_others = |(table, supply): (&StepId, &Supply)| {
                 matches!(supply, Supply::StateAndSnapshot(_))
                     && (suppliers.held.contains(table) || self.output_missing_changes(*table).is_some())
             };
-            if !supplies.is_complete() || supplies.by_step.iter().any(disturbs_others) {
-                return Ok(false);
-            }
+            reason = reason
+                .or_else(|| self.objection_to(id, &supplies, is_derived || is_undo))
+                .or_else(|| supplies.by_step.iter().any(disturbs_others).then_some(Reason::DisturbsOthers));
         }
-        Ok(true)
+        // A source is asked only once.
+        let is_source = |id: &StepId| matches!(self.plan.steps[*id].action, Action::Source(_));
+        self.suppliers.known.extend(suppliers.known.into_iter().filter(|(id, _)| is_source(id)));
+
+        let needs_correction = takes_past
+            && matches!(self.plan.steps[output].action, Action::Sink(_))
+            && self.is_outdated(output)
+            && !self.has_new_target(output)
+            && !self.keeps_no_rows(output);
+        let is_uncorrectable = needs_correction && !self.can_correct(output);
+        Ok(reason.or_else(|| is_uncorrectable.then(|| Reason::UnknownRows(self.describe_key_change(output)))))
+    }
+
+    /// The reason not to compute step `id` from `supplies` unasked. If it `may_differ`, only missing rows count.
+    fn objection_to(&self, id: StepId, supplies: &Supplies, may_differ: bool) -> Option<Reason> {
+        let missing = supplies.gone().cloned().map(Reason::InputGone);
+        let missing = missing.or_else(|| supplies.has_loss().then_some(Reason::PartOfInput));
+        if missing.is_some() || may_differ {
+            return missing;
+        }
+        let of_earlier_runs = self.rows_of_earlier_runs(supplies).map(Reason::InputGone);
+        of_earlier_runs.or_else(|| self.unrepeatable_part(id, supplies).map(Reason::Unrepeatable))
     }
 
     /// True if neither the old nor the new rows of step `id` are a record of append-only input or of other history.
@@ -119,41 +158,40 @@ impl Decider<'_> {
         self.plan.sources().all(|(source, step)| !read.contains(&source) || !self.suppliers.has_read(&step.table))
     }
 
-    /// The past of the aggregation `id`, which has a further aggregate, if a backfill is known to leave the others' values as they are.
-    /// Otherwise the reason why it gets none.
-    pub(super) fn past_for_added_aggregate(&mut self, id: StepId) -> Result<std::result::Result<Supplies, String>> {
+    /// The past of step `id`, which has a further aggregate or column, or else the reason why it gets none.
+    pub(super) fn past_for_added_values(&mut self, id: StepId) -> Result<std::result::Result<Supplies, Reason>> {
         if self.suppliers.manifest.predates_lineages() {
-            return Ok(Err(EARLIER_RELEASE.to_owned()));
+            return Ok(Err(Reason::EarlierRelease));
         }
-        let obstacle = self.obstacle_to_repeating(id);
-        // either flag allows other values
-        let is_forced = self.is_told_to_recompute(id) || self.options.drop_state;
         let is_undone = self.undo().is_some_and(|undo| undo.affected.contains(&id) && !undo.unrepeatable.contains(&id));
-        if let Some(obstacle) = obstacle.filter(|_| !is_forced && !is_undone) {
-            return Ok(Err(obstacle.to_owned()));
+        let is_forced = self.is_told_to_recompute(id) || self.options.drop_state;
+        let is_exact = !self.is_outdated(id) && self.stored[&id].is_exact();
+        let gives_same_rows = is_exact && !self.depends_on_arrival(id);
+        if !is_forced && !is_undone && !gives_same_rows {
+            if !is_exact {
+                return Ok(Err(Reason::OutdatedState));
+            }
+            if self.change == Change::Unedited {
+                return Ok(Err(Reason::Unrepeatable(Unrepeatable::Arrival)));
+            }
         }
+
         let supplies = self.suppliers.of_inputs(id)?;
-        if obstacle.is_none() && supplies.is_complete() {
+        if gives_same_rows && supplies.is_complete() {
             self.with_same_rows.insert(id);
         }
-        Ok(match supplies.gone() {
-            Some(gone) => Err(gone.reason.clone()),
-            None if supplies.has_loss() && !is_forced => Err("a source has only some of its earlier rows".to_owned()),
+        let reason = self.objection_to(id, &supplies, is_forced || is_undone || gives_same_rows);
+        Ok(match reason {
+            Some(Reason::PartOfInput) if is_forced => Ok(supplies),
+            Some(reason) => Err(reason),
             None => Ok(supplies),
         })
     }
 
-    /// The reason why step `id` may get other results from the same input.
-    fn obstacle_to_repeating(&self, id: StepId) -> Option<&'static str> {
+    /// True if step `id` may get other results from the same input, if only because other rows are late.
+    fn depends_on_arrival(&self, id: StepId) -> bool {
         let mut steps = self.upstream(id).map(|before| &self.plan.steps[before]);
-        if self.is_outdated(id) || !self.stored[&id].is_exact() {
-            Some("a backfill would change its other results")
-        } else if steps.any(|step| !matches!(step.action, Action::Source(_)) && depends_on_history(step))
+        steps.any(|step| !matches!(step.action, Action::Source(_)) && depends_on_history(step))
             || self.plan.depends_on_arrival(id)
-        {
-            Some("its other results depend on when rows arrived")
-        } else {
-            None
-        }
     }
 }

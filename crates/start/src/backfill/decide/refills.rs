@@ -2,6 +2,7 @@
 //! mirror fills again (ADR 76).
 
 use super::Decider;
+use crate::backfill::refusal::advise_refill;
 use crate::backfill::roles::Correction;
 use crate::backfill::sink_keys::can_replace_contents;
 use crate::backfill::supply::{Gone, Supplies, Supply};
@@ -18,12 +19,6 @@ impl Decider<'_> {
     pub(super) fn is_told_to_recompute(&self, id: StepId) -> bool {
         self.options.recompute
             || (!self.refills.asked.is_empty() && self.outputs_of(id).any(|output| self.is_refilled(output)))
-    }
-
-    /// The name of step `id`, if it is a sink whose old rows `--refill` would remove.
-    pub(super) fn refill_that_corrects(&self, id: StepId) -> Option<String> {
-        let Action::Sink(sink) = &self.plan.steps[id].action else { return None };
-        can_replace_contents(sink).then(|| sink.table.clone())
     }
 
     /// Refuses the names that are not those of keyed sinks.
@@ -46,6 +41,7 @@ impl Decider<'_> {
     pub(super) fn refill(&mut self, id: StepId, sink: &SinkStep) -> Result<()> {
         let supplies = self.suppliers.of_inputs(id)?;
         if let Some(Gone { reason, is_gap }) = self.missing_rows(&supplies) {
+            self.refused.insert(id);
             let error = cannot_refill(&sink.table, &format!("it needs the rows that were read so far, but {reason}"));
             self.decision.refusals.push(error.help(if is_gap {
                 "without this option the target keeps its rows; --accept-gap refills it from the input that is left, and loses the other rows"
@@ -90,16 +86,4 @@ impl Decider<'_> {
 /// The error for a `table` that `--refill` names in vain.
 pub(crate) fn cannot_refill(table: &str, reason: &str) -> Error {
     Error::invalid(format!("table \"{table}\" cannot be refilled: {reason}"))
-}
-
-/// The advice for a `sink` whose former rows are unknown.
-pub(super) fn advise_refill(sink: &SinkStep) -> String {
-    let table = &sink.table;
-    if can_replace_contents(sink) {
-        format!("pass --refill {table}, which replaces all rows in its target, also those of other writers")
-    } else if sink.replaces_by_key() {
-        format!("empty its target and pass --refill {table}")
-    } else {
-        "declare a table with another name and an empty target, and it is filled like any new one".to_owned()
-    }
 }

@@ -1,10 +1,10 @@
 //! Decides which sinks are filled, written again or corrected.
 
-use super::refills::advise_refill;
 use super::{Decider, lineages_with};
 use crate::backfill::empty_targets::EmptyTarget;
+use crate::backfill::refusal::{Reason, advise_refill};
 use crate::backfill::roles::{Correction, FormerStates, KnownKeys, back_to_state, holds_rows, input_states};
-use crate::backfill::sink_keys::{KeyedSink, can_delete};
+use crate::backfill::sink_keys::{KeyedSink, can_delete, can_replace_contents};
 use crate::backfill::supply::{Supplies, has_results_in_state};
 use crate::captions::describe_output;
 use crate::changed_sinks::{STOP_FIRST, SinkChange, has_unpublished};
@@ -54,13 +54,27 @@ impl Decider<'_> {
         if is_outdated || self.follows_new_changelog(id) {
             return self.changed_sink(id, sink, is_outdated);
         }
-        if let Some(key_change) = self.describe_key_change(id) {
-            let note = format!(
-                "{key_change}, and its rows are not written again; if they have to be, {}",
-                advise_refill(sink)
-            );
-            self.decision.outdated.insert(id, note);
-        }
+        self.describe_key_change(id).map_or(Ok(()), |key_change| self.sink_with_other_key(id, sink, key_change))
+    }
+
+    /// Decides for sink `id`, which has the same query but another PRIMARY KEY.
+    fn sink_with_other_key(&mut self, id: StepId, sink: &SinkStep, key_change: String) -> Result<()> {
+        // A table has each old row under its new key, too. Any other target would keep them under the old keys.
+        let reason = if self.refuses_mixed_results() && can_replace_contents(sink) {
+            self.reason_not_to_rebuild(id, &[id].into())?
+        } else {
+            Some(Reason::UnknownRows(Some(key_change.clone())))
+        };
+        let Some(reason) = reason else {
+            let supplies = self.suppliers.of_inputs(id)?;
+            self.write_again(id, &supplies, None);
+            return Ok(());
+        };
+
+        let note =
+            format!("{key_change}, and its rows are not written again; if they have to be, {}", advise_refill(sink));
+        self.decision.outdated.insert(id, note);
+        self.reasons.insert(id, reason);
         Ok(())
     }
 
@@ -77,9 +91,14 @@ impl Decider<'_> {
                     self.write_again(id, &supplies, correction);
                     return Ok(());
                 }
-                _ if !self.options.recompute => {}
-                Some(gone) => self.refuse_recomputing(id, gone),
-                None => self.refuse_correction(sink, key_change.as_deref()),
+                None if self.has_new_target(id) => {
+                    let advice = format!("the rows of the old query are unknown, so {}", advise_refill(sink));
+                    self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
+                    self.write_again(id, &supplies, None);
+                    return Ok(());
+                }
+                Some(gone) => _ = self.reasons.insert(id, Reason::InputGone(gone.clone())),
+                None => _ = self.reasons.insert(id, Reason::UnknownRows(key_change.clone())),
             }
         }
         let follows_new_changelog = self.follows_new_changelog(id);
@@ -147,13 +166,22 @@ impl Decider<'_> {
         let keys = self.former_keys(id).map(Correction::Keys);
         let rows = || self.former_states(id, sink).map(Correction::Rows);
         match sink.sink.changes() {
-            // only the old row tells which target has its key
-            _ if sink.sink.destination_column().is_some() => rows(),
+            // the new query would route the retraction of an old row to another target
+            _ if !self.has_same_routing(id) => keys,
             _ if sink.replaces_by_key() && self.has_same_keys(id) => keys,
             // its deletions have the old row, if that is known
             Changes::Paired => rows().or(keys),
             _ => keys.or_else(rows),
         }
+    }
+
+    /// False if sink `id` chooses the target of each row by a column that is computed differently than before.
+    pub(super) fn has_same_routing(&self, id: StepId) -> bool {
+        let step = &self.plan.steps[id];
+        let Action::Sink(sink) = &step.action else { return true };
+        let Some(column) = sink.sink.destination_column() else { return true };
+        let former = self.stored.get(&id).and_then(|stored| stored.sink_columns.get(step.schema.field(column).name()));
+        former == Some(&self.plan.traces()[id].columns[column])
     }
 
     /// Warns of each keyed changelog that is written again while only the keys of its old rows are known.
@@ -182,7 +210,7 @@ impl Decider<'_> {
         let step = &self.plan.steps[id];
         let moved = format!("writes '{}' in place of '{former}'", target.name);
         let is_in_doubt = has_unpublished(self.suppliers.manifest, &step.name);
-        if step.emit == Emit::Updating && (self.options.recompute || self.follows_new_changelog(id)) {
+        if step.emit == Emit::Updating && (self.recomputes(id) || self.follows_new_changelog(id)) {
             if is_in_doubt {
                 let error = Error::invalid(format!(
                     "table \"{table}\" {moved}, but records for the old target may not be published yet"
@@ -190,7 +218,7 @@ impl Decider<'_> {
                 self.decision.refusals.push(error.help(STOP_FIRST));
             }
             let advice = format!(
-                "if '{former}' was moved there, change nothing but the target, without --recompute; otherwise empty it first"
+                "empty it first; or if '{former}' was moved there, pass --from-now, which writes only the changes to come"
             );
             self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
             return self.new_step(id);
@@ -200,7 +228,7 @@ impl Decider<'_> {
             note.push_str(", and those that the last run may not have published");
         }
         if step.emit == Emit::Updating {
-            note.push_str(", also retractions of earlier ones; --recompute fills an empty target, but only together with this change");
+            note.push_str(", also retractions of earlier ones");
             self.decision.backfill.outdated.insert(id, KnownKeys::default());
         }
         self.decision.outdated.insert(id, note);
@@ -242,6 +270,7 @@ impl Decider<'_> {
                 "the new table \"{table}\" would get rows twice: an earlier definition has written '{}'",
                 target.name
             );
+            self.refused.insert(id);
             self.decision.refusals.push(Error::invalid(error).help(format!(
                 "delete the rows in the target, and give the table the option 'backfill' = 'always' to write them all again; or {remedy}"
             )));
@@ -295,13 +324,5 @@ impl Decider<'_> {
             }
         };
         back_to_state(self.plan, id).all(gives_former_rows)
-    }
-
-    fn refuse_correction(&mut self, sink @ SinkStep { table, .. }: &SinkStep, key_change: Option<&str>) {
-        let reason = key_change.unwrap_or("no state tells which rows the old query has written to it");
-        let error = Error::invalid(format!("table \"{table}\" cannot be corrected: {reason}"));
-        self.decision
-            .refusals
-            .push(error.help(format!("{}; without --recompute it keeps its rows", advise_refill(sink))));
     }
 }

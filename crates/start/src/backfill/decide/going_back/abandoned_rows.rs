@@ -3,8 +3,8 @@
 use super::OtherKeys;
 use crate::backfill::decide::Decider;
 use crate::backfill::history::History;
-use crate::backfill::roles::Correction;
-use crate::backfill::undo::{is_append_only, step_of_target};
+use crate::backfill::roles::{Correction, is_append_only};
+use crate::backfill::undo::step_of_target;
 use crate::changed_sinks::first_unpublished;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::Result;

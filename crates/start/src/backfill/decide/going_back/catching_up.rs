@@ -74,6 +74,7 @@ impl<'a> Decider<'a> {
         }
 
         let stops = Vec::from_iter(BTreeSet::from_iter(needs.values().flat_map(|need| need.since.iter().flatten())));
+        self.stops = stops.iter().map(|epoch| checkpoints[*epoch]).collect();
         let backfill = &mut self.decision.backfill;
         for (source, step) in plan.sources() {
             let Some(splits) = backfill.rereads.get_mut(&source) else { continue };

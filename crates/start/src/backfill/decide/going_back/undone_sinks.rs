@@ -2,8 +2,8 @@
 
 use super::{Need, OtherKeys};
 use crate::backfill::decide::Decider;
-use crate::backfill::decide::refills::advise_refill;
 use crate::backfill::lineages::sink_columns;
+use crate::backfill::refusal::advise_refill;
 use crate::backfill::roles::Correction;
 use crate::backfill::supply::{Supplies, Supply};
 use crate::backfill::undo::{Undo, step_of_target};
@@ -29,7 +29,7 @@ impl<'a> Decider<'a> {
         newest: &Manifest,
     ) -> Result<bool> {
         if step_of_target(newest, self.plan, id).is_none() {
-            return Ok(self.give_missed_rows(id, undo));
+            return self.give_missed_rows(id, undo);
         }
         if self.is_new(id) {
             return Ok(false);
@@ -45,18 +45,42 @@ impl<'a> Decider<'a> {
     }
 
     /// Gives the append-only sink `id` the rows since its removal, which need not have been the first of the changes.
-    fn give_missed_rows(&mut self, id: StepId, undo: &'a Undo) -> bool {
+    fn give_missed_rows(&mut self, id: StepId, undo: &'a Undo) -> Result<bool> {
+        const WHAT: &str = "gets the rows that it has missed since";
         let last = undo.later_with_target(self.plan, id).next();
         let later = last.map(|(name, saved, _)| (name, saved.epoch));
-        if !self.catch_up_from_savepoint(id, undo, later, "gets the rows that it has missed since") {
-            return false;
+        if !self.catch_up_from_savepoint(id, undo, later, WHAT) {
+            // Its states are not rewound if another sink needs all input. It then leaves out the part that it has had.
+            let has_target = |(_, saved): &&(String, Manifest)| step_of_target(saved, self.plan, id).is_some();
+            let first = undo.savepoint.as_ref().filter(has_target).map(|(name, saved)| (name, saved.epoch));
+            let Some((name, since)) = later.or(first) else { return Ok(false) };
+            if !self.fill_from_all_input(id, undo)? {
+                return Ok(false);
+            }
+            self.needs.insert(id, Need { rereads: None, since: vec![Some(since)] });
+            self.decision.pasts.insert(id, format!("{WHAT} savepoint {name}"));
         }
         let edited = last.filter(|(.., stored)| !stored.is_of_query(&self.lineages[&id].rows));
         if let Some(kept) = edited.and_then(|(_, saved, _)| self.describe_appended_rows(id, saved, false)) {
             self.decision.keep_appended_rows.insert(id);
             self.decision.outdated.insert(id, kept);
         }
-        true
+        Ok(true)
+    }
+
+    /// Lets the append-only sink `id` take its past from all input. Returns false if some of it comes from state: such rows have no time,
+    /// and so cannot be told from those that the sink has had.
+    fn fill_from_all_input(&mut self, id: StepId, undo: &Undo) -> Result<bool> {
+        let supplies = self.suppliers.of_inputs(id)?;
+        let is_computed = |supply: &Supply| {
+            matches!(supply, Supply::Nothing | Supply::Passed | Supply::Repeated | Supply::Reread { .. })
+        };
+        let is_possible =
+            supplies.is_complete() && supplies.by_step.values().all(is_computed) && !undo.unrepeatable.contains(&id);
+        if is_possible {
+            self.fill(id, &supplies, "is backfilled");
+        }
+        Ok(is_possible)
     }
 
     /// Computes the rows again that the append-only sink `id` has not published. Returns none if it keeps its records, or else whether its
@@ -65,17 +89,8 @@ impl<'a> Decider<'a> {
         let Some(unpublished) = undo.unpublished.get(&id) else { return Ok(None) };
         let Some(since) = &unpublished.since else { return Ok(None) };
         let rereads = unpublished.input.as_ref().map(|(epoch, rereads)| (*epoch, rereads));
-        if rereads.is_none() {
-            // Rows from state have no time, so only those that are computed from all input can be told from the published ones.
-            let supplies = self.suppliers.of_inputs(id)?;
-            let is_computed = |supply: &Supply| {
-                matches!(supply, Supply::Nothing | Supply::Passed | Supply::Repeated | Supply::Reread { .. })
-            };
-            if !supplies.is_complete() || !supplies.by_step.values().all(is_computed) || undo.unrepeatable.contains(&id)
-            {
-                return Ok(None);
-            }
-            self.fill(id, &supplies, "is backfilled");
+        if rereads.is_none() && !self.fill_from_all_input(id, undo)? {
+            return Ok(None);
         }
 
         let workers = self.suppliers.manifest.workers as usize;
