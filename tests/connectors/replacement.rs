@@ -252,13 +252,15 @@ fn check_lake(table: &str) -> tempfile::TempDir {
     totals.run("--workers 3", Some("publish.committed@2:kill")).dies();
     assert_eq!(read("b, n"), counts(|[_, _, b]| Some(b.to_string())));
 
-    for (minutes, flags) in [(1, "--refill totals"), (3, "--refill totals --workers 2")] {
+    for (minutes, flags) in [(1, "--refill totals"), (3, "--workers 2")] {
         totals.define(&format!(
             "CREATE TABLE totals (m INT, n BIGINT, PRIMARY KEY (m) NOT ENFORCED) WITH ({options}); SET 'pipeline.name' = 'lake';
              INSERT INTO totals SELECT CAST(extract(minute FROM window_start) AS INT), count(*)
              FROM TABLE(TUMBLE(TABLE sales, DESCRIPTOR(at_time), INTERVAL '{minutes}' MINUTE)) GROUP BY window_start, window_end;"
         ));
-        totals.refuses("", &["--refill totals"]);
+        if minutes == 1 {
+            totals.refuses("", &["--refill totals"]);
+        }
         let closed = counts(|[second, ..]| (second < 540).then(|| (second / 60 / minutes * minutes).to_string()));
         let mut run = totals.run(flags, None);
         run.until(|_| read("m, n") == closed);

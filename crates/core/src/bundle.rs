@@ -144,11 +144,12 @@ fn recording() -> MutexGuard<'static, Option<Recording>> {
     RECORDING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs `work`, and returns its result with the files that any thread of this process has asked for meanwhile.
+/// Runs `work`, and returns its result with the files that any thread of this process has asked for meanwhile. An enclosing recording
+/// goes on afterwards, without these.
 pub fn record<T>(work: impl FnOnce() -> T) -> (T, Recording) {
-    *recording() = Some(Recording::default());
+    let enclosing = recording().replace(Recording::default());
     let result = work();
-    (result, recording().take().unwrap_or_default())
+    (result, std::mem::replace(&mut *recording(), enclosing).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -208,7 +208,7 @@ fn only_the_submission_warns_of_outdated_windows() {
     fs::write(machine.path("p.sql"), new).unwrap();
     let (_, _, warnings) = machine.run(&["submit", "p.sql", "--from-now", "--wait"]);
     assert!(warnings.contains("table \"hours\" holds results") && !warnings.contains("copies"), "{warnings}");
-    assert!(warnings.contains("--recompute"), "{warnings}");
+    assert!(warnings.contains("an empty target") && !warnings.contains("--recompute"), "{warnings}");
     assert_eq!(machine.run(&["status"]).2, "");
 }
 

@@ -1,4 +1,4 @@
-//! Edits that reorder, remove, rename or widen the columns of a state. The input cannot be read again and no flag is given, so only
+//! Edits that reorder, remove, rename or widen the columns of a state. The input cannot be read again, so only
 //! the migrated state has the past.
 
 use crate::support::landing::{net_rows, newest_manifest};
@@ -262,6 +262,8 @@ fn check_edits(settings: &str, template: &str) {
         edits.shuffle(rng);
         for together in edits.chunks(depth(2, 1)) {
             together.iter().for_each(|edit| definition.apply(*edit));
+            // The sink keeps the old values of `extra`.
+            definition.is_from_now = definition.is_removed;
             // after an early kill, the next run migrates over these edits, too
             let requests = if rng.random_bool(0.3) { rng.random_range(5..50) } else { NEVER };
             pipeline.run(&definition, rng.random_range(1..5), requests, rng);

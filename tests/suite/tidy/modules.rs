@@ -36,6 +36,8 @@ const ORDERS: &[(&str, &[&str])] = &[
             "custom_state",
             "changed_inputs",
             "changed_sinks",
+            "renamed_sources",
+            "versions",
             "comparison",
             "backfill",
             "options",

@@ -155,9 +155,9 @@ fn an_added_source_repeats_no_closed_window() {
     let error = world.start(&(both.clone() + &view("v", "SELECT * FROM counts")), StartOptions::default()).error();
     assert!(error.to_string().contains("a new source adds rows to closed windows"), "{error}");
 
-    run_with_file(&mut world, &both, "south", &[(11, 1), (30, 1)]);
+    run_with_file(&mut world, &both, "south", &[(28, 1), (30, 1)]);
     world.start(&both, StartOptions::default()).drain();
-    assert_eq!(net_rows(&world.log.batches()), ["0 1", "10 1", "30 2"]);
+    assert_eq!(net_rows(&world.log.batches()), ["0 1", "10 1", "28 1", "30 2"]);
 }
 
 #[test]
