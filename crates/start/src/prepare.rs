@@ -222,6 +222,7 @@ impl Preparation<'_> {
         let options = BackfillOptions { from_now: self.options.from_now || is_finished, ..self.options.backfill() };
         let version = Version::of(plan, &manifest);
         let change = self.cause_of_change(&manifest, &version);
+        let newest_sources = manifest.sources.clone();
         let mut decision = self.decide(&mut manifest, options, change, &version, is_finished)?;
         let is_other_plan = version.differs || !decision.comparison.is_same_plan || !decision.edited.is_empty();
         self.start.is_change =
@@ -244,6 +245,10 @@ impl Preparation<'_> {
         };
         if let Some(table) = self.start.renamed_sources.values().next() {
             self.start.obstacle = Some(format!("table \"{table}\" is renamed"));
+        }
+        // A follower goes on from the positions of the running version, which does not have these.
+        if let Some(returned) = manifest.sources.iter().find(|source| !newest_sources.contains(source)) {
+            self.start.obstacle = Some(format!("table \"{}\" goes back to an earlier position", returned.table));
         }
         if is_finished {
             self.finish(manifest, change == Change::Edit && version.differs && !self.options.from_now);

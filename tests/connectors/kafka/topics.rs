@@ -87,7 +87,7 @@ pub fn the_topic_of_a_keyed_table_is_created_compacted(bootstrap: &str) {
     let created = "'topic' = 'TOPIC', 'topic.create' = 'true', 'format' = 'json'";
     assert_eq!(policy(keyed, created, insert), "compact");
     assert_eq!(policy(keyed, &created.replace("json", "debezium-json"), insert), "compact");
-    let routed = "topic STRING METADATA, PRIMARY KEY (id) NOT ENFORCED";
+    let routed = "topic STRING METADATA, PRIMARY KEY (id, topic) NOT ENFORCED";
     let pattern = created.replace("'topic' = 'TOPIC'", "'topic-pattern' = 'policy.*'");
     assert_eq!(policy(routed, &pattern, "INSERT INTO t VALUES (1, 'TOPIC')"), "compact");
     let upserts = format!("{created}, 'scan.changelog' = 'upsert', 'scan.bounded.mode' = 'latest-offset'");

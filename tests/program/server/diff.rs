@@ -186,14 +186,14 @@ fn rows_that_come_only_from_state_do_not_test_a_change() {
     machine.ask(&["stop", "p"]);
 
     fs::write(machine.path("new.sql"), old.replace("n > 0", "n > 5")).unwrap();
-    let (code, diff, error) = machine.run(&["show", "diff", "p", "new.sql", "--from", &checkpoint]);
+    let (code, diff, error) = machine.run(&["show", "diff", "p", "new.sql", "--from-now", "--from", &checkpoint]);
     let untested = |name| diff.contains(&format!("{name}: its query changes, but there were no rows to compare"));
     assert!(code == 1 && ["hours", "mixed", "shown"].into_iter().all(untested), "{diff}{error}");
     assert!(diff.contains("tested: the same") && diff.contains("seen: the same"), "{diff}");
 }
 
 #[test]
-fn only_the_submission_warns_of_outdated_windows() {
+fn a_keyed_sink_stays_outdated_for_its_closed_windows() {
     let broker = broker_with(&[("hours", 1)]);
     let old = format!(
         "CREATE TABLE t (n BIGINT, ts AS to_timestamp_seconds(n), WATERMARK FOR ts AS ts) WITH ({FOLLOWED});
@@ -209,7 +209,7 @@ fn only_the_submission_warns_of_outdated_windows() {
     let (_, _, warnings) = machine.run(&["submit", "p.sql", "--from-now", "--wait"]);
     assert!(warnings.contains("table \"hours\" holds results") && !warnings.contains("copies"), "{warnings}");
     assert!(warnings.contains("an empty target") && !warnings.contains("--recompute"), "{warnings}");
-    assert_eq!(machine.run(&["status"]).2, "");
+    wait_for("the mark", || machine.run(&["status"]).2.contains("table \"hours\" holds results").then_some(()));
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn a_diff_reads_further_input_and_names_what_it_cannot_read() {
     for (new, expected) in [
         (joined(&topic(&broker.address(), "members")), "totals: 1 row vanishes\n     who  spent\n  -  bob  20\n"),
         (joined("'connector' = 'datagen'"), "the rows of table \"members\" were not compared"),
-        (old.replace("in.jsonl", "more.jsonl"), "~  bob  20 → 40"),
+        (old.replace("in.jsonl", "more.jsonl"), "totals: 2 rows vanish"),
         (shop(FOLLOWED, 6).replace("AS spent", "AS paid"), "who  paid\n  ~  ann  105 → 100"),
     ] {
         fs::write(machine.path("new.sql"), &new).unwrap();

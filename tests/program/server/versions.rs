@@ -51,7 +51,7 @@ fn an_edit_of_an_included_file_takes_effect_when_it_is_submitted_and_not_before(
 
     assert!(machine.ask(&["submit", "job.sql", "--wait"]).contains("version 2"));
     machine.append(3..4);
-    machine.wait_for_answer("job", prices, json!([[10], [20], [300]]));
+    machine.wait_for_answer("job", prices, json!([[100], [200], [300]]));
 
     // as the page does: the files of the version that it edits, by their checksums
     fs::remove_file(machine.path("tables.sql")).unwrap();

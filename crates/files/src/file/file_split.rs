@@ -107,12 +107,12 @@ impl FileSplit {
     /// that has its path now.
     fn resume_error(&self, position: Option<u64>, now: Result<&Metadata, &io::Error>) -> Option<String> {
         let read = match position {
-            None | Some(0) => "nothing of it was read".to_owned(),
+            None | Some(0) => String::new(),
             Some(position) => match self.part {
-                Part::Bytes { .. } | Part::Followed => format!("it was read up to byte {position}"),
-                Part::Compressed { .. } => format!("it was read up to byte {position} of its text"),
+                Part::Bytes { .. } | Part::Followed => format!("; it was read up to byte {position}"),
+                Part::Compressed { .. } => format!("; it was read up to byte {position} of its text"),
                 Part::Blocks { .. } | Part::Groups { .. } | Part::Stream => {
-                    format!("{position} rows of this part of it were read")
+                    format!("; {position} rows of this part of it were read")
                 }
             },
         };
@@ -122,12 +122,12 @@ impl FileSplit {
             return position.map(|_| lost.into());
         }
         let now = match now {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(format!("it is gone; {read}")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(format!("it is gone{read}")),
             Err(error) => return Some(format!("cannot read it: {error}")),
             Ok(now) => now,
         };
         if self.identity.is_some_and(|identity| identity != Identity::of(now)) {
-            return Some(format!("another file is in its place; {read}"));
+            return Some(format!("another file is in its place{read}"));
         }
         let expected_size = match self.part {
             Part::Bytes { size, .. } | Part::Blocks { size, .. } => size,
@@ -136,11 +136,11 @@ impl FileSplit {
             Part::Stream => 0,
         };
         if now.len() < expected_size {
-            return Some(format!("it had {expected_size} bytes and has only {} now; {read}", now.len()));
+            return Some(format!("it had {expected_size} bytes and has only {} now{read}", now.len()));
         }
         match self.is_unchanged(position.unwrap_or(0)) {
             Ok(true) => None,
-            Ok(false) => Some(format!("{REWRITTEN}; {read}")),
+            Ok(false) => Some(format!("{REWRITTEN}{read}")),
             Err(error) => Some(format!("cannot read it: {error}")),
         }
     }

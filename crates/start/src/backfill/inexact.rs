@@ -46,9 +46,9 @@ pub(super) fn ageing_steps(plan: &Plan) -> BTreeSet<StepId> {
             Action::TopWithinTtl(..) | Action::OverWithinTtl(_) => true,
             _ => false,
         };
-        // a state keeps the results of closed windows for good, but loses those that its inputs retract
-        let follows_inputs =
-            matches!(step.action, Action::Sink(_)) || step.inputs.iter().all(|input| retracts(plan, input.from));
+        // A state or a keyed sink keeps the results of closed windows for good, but loses those that its inputs retract.
+        let follows_inputs = matches!(&step.action, Action::Sink(sink) if !sink.replaces_by_key())
+            || step.inputs.iter().all(|input| retracts(plan, input.from));
         let has_ageing_inputs =
             || input_states(plan, id).next().is_some() && input_states(plan, id).all(|state| ageing.contains(&state));
         let is_idle = matches!(&step.action, Action::Sink(sink) if plan.idle_sinks.contains(&sink.table));

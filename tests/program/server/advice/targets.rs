@@ -130,7 +130,7 @@ fn advice_for_a_refused_row_without_a_server_undoes_the_change() {
     let target = Target::new();
     let machine = &target.machine;
     let (run, stop) = ("run p.sql --set checkpoint_store=own", "stop p.sql --set checkpoint_store=own");
-    for (columns, rows) in [("n, 10 * n", "1|10 2|20 3|30"), ("n, 99 * n", "1|10 2|20 3|30 4|396")] {
+    for (columns, rows) in [("n, 10 * n", "1|10 2|20 3|30"), ("n, 99 * n", "1|99 2|198 3|297 4|396")] {
         let next = rows.split(' ').count() as u64;
         machine.append(next..next + 1);
         target.define("n", columns);

@@ -1,5 +1,6 @@
 //! Edits and returns without flags. Views and keyed tables get the results of a fresh run, and append-only ones each row once.
 
+use super::previews::preview;
 use super::undo::reread_rows;
 use super::*;
 
@@ -137,6 +138,23 @@ fn open_windows_are_recomputed_although_older_input_is_gone() {
     let with_view = counts(5) + &view("v", "SELECT count(*) FROM raw");
     let error = world.start(&with_view, StartOptions::default()).error().to_string();
     assert!(error.contains("no longer has all of them"), "{error}");
+}
+
+#[test]
+fn a_return_to_a_removed_source_needs_a_restart() {
+    let mut world = World::new();
+    let tables = folder_table(&world, "north", "") + &folder_table(&world, "south", "");
+    let counts = |more: &str| {
+        let query = "SELECT count(*) FROM tumble(orders, ts, INTERVAL '10' SECOND) GROUP BY window_start";
+        format!("{tables} CREATE VIEW orders AS SELECT * FROM north {more}; {}", view("v", query))
+    };
+    let both = counts("UNION ALL SELECT * FROM south");
+    fs::write(world.folder.path().join("south/0.json"), "{\"at\":50,\"id\":1}\n").unwrap();
+    run_with_file(&mut world, &both, "north", &[(10, 1)]);
+    run_with_file(&mut world, &counts(""), "north", &[(20, 1)]);
+
+    let obstacle = preview(&mut world, &both, &StartOptions::default()).obstacle;
+    assert_eq!(obstacle.as_deref(), Some("table \"south\" goes back to an earlier position"));
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn objects(store: &Store) -> Vec<String> {
     store.list("").unwrap().into_iter().map(|entry| entry.path).collect()
 }
 
-fn preview(world: &mut World, statements: &str, options: &StartOptions) -> Start {
+pub(super) fn preview(world: &mut World, statements: &str, options: &StartOptions) -> Start {
     let store = store_of(world);
     let plan = plan(&world.text(&world.with_store(statements), true), &world.connectors(statements));
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };

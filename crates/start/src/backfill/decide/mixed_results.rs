@@ -4,7 +4,7 @@ use super::{Change, Decider};
 use crate::backfill::lineages::tables_of;
 use crate::backfill::refusal::{Reason, RefusedOutput};
 use crate::backfill::roles::{back_to_state, emits_by_watermark, holds_rows};
-use crate::comparison::removed_sources;
+use crate::comparison::{removed_sources, successor_of};
 use highwater_plan::{Action, SourceStep, StepId};
 use std::collections::BTreeSet;
 
@@ -44,13 +44,17 @@ impl Decider<'_> {
         if !steps.is_disjoint(&self.refused) {
             return None;
         }
-        if let Some(reason) = self.objection_to_other_input(output) {
+        let keeps_no_rows = self.keeps_no_rows(output);
+        if !keeps_no_rows && let Some(reason) = self.objection_to_other_input(output) {
             return Some((output, reason));
         }
 
-        let keeps_no_rows = self.keeps_no_rows(output);
         let known = steps.iter().find_map(|id| Some((*id, self.reasons.get(id)?.clone())));
-        let known = known.filter(|(_, reason)| !(keeps_no_rows && matches!(reason, Reason::UnknownRows(_))));
+        let known = known.filter(|(_, reason)| match reason {
+            Reason::UnknownRows(_) => !keeps_no_rows,
+            Reason::SharesClosedWindows => !self.is_continued_sink(output),
+            _ => true,
+        });
         let inexact = steps.iter().find(|id| self.becomes_inexact(**id) && !(keeps_no_rows && **id == output));
         let reason_of = |id: StepId| match self.plan.steps[id].action {
             Action::Sink(_) => Reason::UnknownRows(self.describe_key_change(id)),
@@ -118,14 +122,18 @@ impl Decider<'_> {
         let stored = self.stored.get(&output)?;
         // A snapshot is all that a table of a database has, so it can only replace the rows of another.
         let may_continue = |table: &&SourceStep| table.source.log().is_none() || self.is_continued_sink(output);
+        let manifest = self.suppliers.manifest;
+        let successors = removed_sources(manifest, self.plan).filter_map(|old| successor_of(old, manifest, self.plan));
+        let renamed = BTreeSet::from_iter(successors.map(|table| &table.table));
         let new = tables_of(self.plan, output).filter(may_continue).find(|table| {
             !self.suppliers.has_read(&table.table)
+                && !renamed.contains(&table.table)
                 && !self.suppliers.with_other_input.contains(&table.table)
                 && !self.plan.is_of_mirror(&table.table)
         })?;
         let is_left = |former: &&String| tables_of(self.plan, output).all(|table| table.identity() != *former);
         let former = if stored.sources.is_empty() {
-            removed_sources(self.suppliers.manifest, self.plan).map(|saved| &saved.table).next()
+            removed_sources(manifest, self.plan).map(|saved| &saved.table).next()
         } else {
             stored.sources.iter().find(is_left)
         };
