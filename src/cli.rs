@@ -26,7 +26,6 @@ mod repair_flags;
 mod server;
 mod shell;
 mod signals;
-mod start_flags;
 mod telemetry;
 mod wrapping;
 

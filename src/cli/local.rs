@@ -18,4 +18,5 @@ pub(super) mod state;
 pub(super) mod stop;
 pub(super) mod tables;
 pub(super) mod test;
+mod upgrade;
 pub(crate) mod verify;

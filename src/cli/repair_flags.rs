@@ -1,4 +1,4 @@
-//! The flags of the repairs, which every command has that starts a pipeline.
+//! The flags of the repairs, for the command `repair`.
 
 use clap::Args;
 use highwater_start::repairs::{RecordId, Repairs, WatermarkReset};

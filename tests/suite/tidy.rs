@@ -380,7 +380,7 @@ fn messages_and_pages_name_no_earlier_release() {
         "cluster/releases.rs",
         "/legacy",
         // It says why a checkpoint without lineages cannot be backfilled from.
-        "start/src/backfill/refusal.rs",
+        "start/src/backfill/wording.rs",
     ];
     let minor: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().unwrap();
     let earlier = Vec::from_iter((1..minor).map(|minor| minor.to_string())).join("|");

@@ -7,12 +7,16 @@
 use crate::legacy::{read_tables, translate};
 use crate::log::{Binding, Committed, Log, Record};
 use crate::manifest::{Manifest, StoredLineage};
+use crate::old_records;
 use crate::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::{Plan, is_comparable_fingerprint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of manifests that are read together.
+const MANIFESTS_AT_ONCE: usize = 32;
 
 /// The point at which a range begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -59,7 +63,7 @@ impl RecordedEpochs {
     /// # Errors
     /// `Invalid` if the log has no record of these epochs (any more); the message says which it has. `Corrupt` for damaged objects.
     pub fn read(store: &Store, begin: ReplayStart, until: Option<Epoch>) -> Result<RecordedEpochs> {
-        let log = Log::read(store)?;
+        let log = old_records::read_log(store)?;
         let place = |error: Error| error.within(format!("checkpoint store '{}'", store.location()));
         let end = end(&log, until).map_err(place)?;
         let last = Manifest::read(store, &end.manifest_ref())?;
@@ -109,8 +113,8 @@ impl RecordedEpochs {
                 known.extend(source.splits.iter().map(|split| (split.number, split.start.name.clone())));
             }
         };
-        for committed in records {
-            note(&Manifest::read(store, &committed.manifest_ref())?);
+        for some in records.chunks(MANIFESTS_AT_ONCE) {
+            read_manifests(store, some)?.iter().for_each(&mut note);
         }
         checkpoint.iter().for_each(note);
         let has_changes = checkpoint.as_ref().is_some_and(|first| is_changed(first, &last));
@@ -190,6 +194,15 @@ impl RecordedEpochs {
     }
 }
 
+/// The epoch of the oldest checkpoint in `store` that a replay can restore.
+pub fn first_checkpoint(store: &Store) -> Result<Option<Epoch>> {
+    Ok(old_records::read_log(store)?.checkpoints().next().map(|committed| committed.epoch))
+}
+
+fn read_manifests(store: &Store, checkpoints: &[Committed<'_>]) -> Result<Vec<Manifest>> {
+    store.concurrently(checkpoints, |committed| Manifest::read(store, &committed.manifest_ref()))
+}
+
 fn records_of(bindings: &[Binding]) -> u64 {
     bindings.iter().map(Binding::records).sum()
 }
@@ -197,9 +210,12 @@ fn records_of(bindings: &[Binding]) -> u64 {
 /// The index in `chain` of the first checkpoint whose epochs [`ReplayStart::Newest`] has. `last` is the manifest of the chain's end.
 fn first_of_newest(store: &Store, chain: &[Committed<'_>], last: &Manifest, records_max: u64) -> Result<usize> {
     let mut records = 0;
+    let mut manifests = Vec::new();
     for (at, committed) in chain.iter().enumerate().rev() {
-        let before =
-            at.checked_sub(1).map(|before| Manifest::read(store, &chain[before].manifest_ref())).transpose()?;
+        if manifests.is_empty() {
+            manifests = read_manifests(store, &chain[at.saturating_sub(MANIFESTS_AT_ONCE)..at])?;
+        }
+        let before = manifests.pop();
         let is_too_many = records > 0 && records + records_of(committed.bindings) > records_max;
         if is_too_many || before.is_some_and(|before| is_changed(&before, last)) {
             return Ok(at + 1);
@@ -320,7 +336,10 @@ fn oldest(chain: &[Committed<'_>]) -> Option<Epoch> {
 }
 
 fn checkpoint_not_found(log: &Log, chain: &[Committed<'_>], epoch: Epoch) -> Error {
-    let known: Vec<String> = chain.iter().map(|committed| committed.epoch.to_string()).collect();
+    let mut known: Vec<String> = chain.iter().map(|committed| committed.epoch.to_string()).collect();
+    if known.len() > 20 {
+        known.splice(5..known.len() - 5, ["…".to_owned()]);
+    }
     let error = match log.checkpoint(epoch) {
         Some(_) => Error::invalid(format!("checkpoint {epoch} is not an ancestor of the last requested epoch")),
         None => Error::invalid(format!("checkpoint {epoch} is not kept")),

@@ -259,6 +259,14 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
         Ok(())
     }
 
+    /// Adds `dropped` records from another place to the known ones. They have no checksums, so the boundary must not be moved afterwards.
+    pub(crate) fn add_dropped(&mut self, dropped: BTreeMap<u64, R>) {
+        let dropped = dropped.into_iter().map(|record| (record, Default::default()));
+        let known = std::mem::take(&mut self.records).into_iter().zip(std::mem::take(&mut self.marks));
+        let all = BTreeMap::from_iter(dropped.chain(known).map(|entry| (entry.0.0, entry)));
+        (self.records, self.marks) = all.into_values().unzip();
+    }
+
     /// Forgets the records that `boundary` drops.
     fn prune(&mut self, boundary: Boundary) {
         if boundary == self.boundary {

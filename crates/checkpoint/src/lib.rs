@@ -34,6 +34,7 @@ pub mod manifest;
 pub mod markers;
 mod matching;
 pub mod object;
+pub mod old_records;
 mod pack;
 pub mod pins;
 pub mod probation;

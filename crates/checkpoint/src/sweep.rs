@@ -299,9 +299,13 @@ struct Needed {
     unpublished: BTreeSet<(u64, Epoch)>,
 }
 
+/// The last `retain` checkpoints, and the one that a restart needs.
+pub(crate) fn kept_checkpoints(log: &Log, retain: usize) -> impl Iterator<Item = Committed<'_>> {
+    log.checkpoints().rev().take(retain).chain(log.latest_checkpoint())
+}
+
 fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
-    let mut kept: Vec<Committed> = log.checkpoints().rev().take(retain).collect();
-    kept.extend(log.latest_checkpoint());
+    let kept = Vec::from_iter(kept_checkpoints(log, retain));
     let mut needed = Needed { oldest: kept.iter().map(|committed| committed.number).min(), ..Needed::default() };
     for committed in &kept {
         if needed.paths.insert(committed.manifest.to_owned()) {

@@ -632,7 +632,8 @@ impl Reader {
             unread.for_each(|split| previews.push(split.number, split.start.clone()));
         }
         let last_row = self.local.context.clock.wall();
-        let has_backlog = is_start && is_lookup_table(&self.local.plan, self.id);
+        let has_backlog =
+            is_start && (is_lookup_table(&self.local.plan, self.id) || self.local.awaits_backlog(self.id, &self.step));
         let refusal = self.local.mode.checkpoints_to().and_then(|own| own.beginning.halted.get(&self.step.table));
         if refusal.is_some() {
             self.counters.set_table_status(refusal.cloned());

@@ -44,8 +44,7 @@ use takeovers::with_takeover_count;
 use targets::{compare_markers, must_be_only_copy, refuse_abandoned_store, refuse_second_store};
 use tracing::{info, warn};
 
-/// The version that the log records with each start.
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) use highwater_start::VERSION;
 
 /// The `how` of a [`Record::Stop`] after the end of the input.
 const FINISHED: &str = "finished";

@@ -10,6 +10,7 @@ pub mod ordered_start;
 pub mod preview;
 pub mod project;
 pub mod reconciliation;
+pub mod start_options;
 pub mod stored_state;
 pub mod submission;
 pub mod upgrade;

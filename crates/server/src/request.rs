@@ -12,8 +12,9 @@ use crate::cluster::state::{State, find_pipeline};
 use crate::definition::connections::Connections;
 use crate::definition::files::checksums;
 use crate::definition::inspect::{Draft, expect_argument};
+use crate::definition::start_options::StartOptions;
 use crate::definition::stored_state::newest_checkpoint;
-use crate::definition::submission::{StartOptions, Submission};
+use crate::definition::submission::Submission;
 use crate::definition::upgrade::DryRun;
 use crate::model::audit::Caller;
 use crate::model::footprint::Footprint;
@@ -214,7 +215,7 @@ impl Server {
         if !is_chosen && submission.owner.is_none() && effect.refusal.is_none() {
             effect.refusal = refusal_for_readers(&state, name, &effect.replaced_views).as_ref().map(Problem::of);
         }
-        Ok(if options.reprocess.is_some() { effect.reprocessed() } else { effect })
+        Ok(effect)
     }
 
     /// Appends the desired state of pipeline `name` after `change`.

@@ -32,4 +32,4 @@ mod versions;
 
 pub use options::{StartFrom, StartOptions};
 pub use prepare::{Purpose, Start, prepare};
-pub use stored::{Stored, checkpoint_to_restore};
+pub use stored::{Stored, VERSION, checkpoint_to_restore};

@@ -61,7 +61,8 @@ pub struct StartOptions {
 }
 
 impl StartOptions {
-    pub(crate) fn backfill(&self) -> BackfillOptions {
+    /// Those that decide about backfills.
+    pub fn backfill(&self) -> BackfillOptions {
         let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *self;
         BackfillOptions { from_now, recompute, accept_gap, drop_state }
     }

@@ -4,7 +4,9 @@
 //! translate the checkpoint ─ compare mirrored schemas ─ decide states and backfills ─ refuse ─ restore ─ find leftovers
 //! ```
 
-use crate::backfill::{BackfillOptions, Change, Decision, GoingBack, Refills, Requests, Undo, cannot_refill};
+use crate::backfill::{
+    BackfillOptions, Change, Decision, GoingBack, Refills, Requests, Undo, cannot_refill, decide_reprocess,
+};
 use crate::beginning::{Beginning, migrations};
 use crate::captions::{describe_output, describe_step};
 use crate::changed_schemas::ChangedSchemas;
@@ -144,7 +146,7 @@ impl Preparation<'_> {
         checkpoint.iter_mut().for_each(|manifest| manifest.lower_splits(&lowering.tables));
         match checkpoint {
             Some(manifest) => self.resume(manifest)?,
-            None => self.begin_without_state(),
+            None => self.begin_without_state()?,
         }
         self.repair(lowering);
         self.note_unchecked();
@@ -188,11 +190,16 @@ impl Preparation<'_> {
     }
 
     /// A first start, or one that reads its input again into the same targets.
-    fn begin_without_state(&mut self) {
+    fn begin_without_state(&mut self) -> Result<()> {
         self.refuse_refills("the pipeline has no checkpoint yet", "start it without this option first");
-        let StartFrom::Input(rewind) = self.options.from else { return };
+        let StartFrom::Input(rewind) = self.options.from else { return Ok(()) };
         self.start.beginning.rewind = Some(rewind);
-        let Some(mut abandoned) = self.stored.abandoned.take() else { return };
+        let Some(mut abandoned) = self.stored.abandoned.take() else { return Ok(()) };
+
+        let decision = decide_reprocess(&abandoned, self.plan, rewind, self.stored.history.as_ref(), self.context)?;
+        self.start.beginning.backfill = decision.backfill.clone();
+        self.start.beginning.first += decision.backfill.epochs();
+        self.start.decision = decision;
 
         self.start.is_change = true;
         self.start.beginning.earlier_versions = Version::of(self.plan, &abandoned).earlier;
@@ -204,6 +211,7 @@ impl Preparation<'_> {
         self.drop_published_records(&mut abandoned);
         self.start.beginning.targets = abandoned.targets.clone();
         self.start.unpublished = Some(Unpublished { manifest: abandoned, reason: Reason::Rewound });
+        Ok(())
     }
 
     fn resume(&mut self, mut manifest: Manifest) -> Result<()> {
@@ -265,9 +273,12 @@ impl Preparation<'_> {
         let choices = &self.plan.choices;
         let stored_mirrors = manifest.choices.as_ref().and_then(|stored| stored.mirror_definition.as_ref());
         let has_same_mirrors = stored_mirrors.is_some() && stored_mirrors == choices.mirror_definition.as_ref();
-        if has_same_mirrors || (choices.is_unedited && !version.is_return) {
+        let is_comparable = manifest.fingerprint.is_empty() || is_comparable_fingerprint(&manifest.fingerprint);
+        if has_same_mirrors {
             Change::Unedited
-        } else if manifest.fingerprint.is_empty() || is_comparable_fingerprint(&manifest.fingerprint) {
+        } else if choices.is_unedited && !version.is_return {
+            if self.stored.is_of_other_release || !is_comparable { Change::Upgrade } else { Change::Unedited }
+        } else if is_comparable {
             Change::Edit
         } else {
             Change::EditOrUpgrade
@@ -458,6 +469,11 @@ impl Preparation<'_> {
 }
 
 impl Start {
+    /// The checkpoint that a reprocess abandons.
+    pub fn abandoned(&self) -> Option<&Manifest> {
+        self.unpublished.as_ref().filter(|records| records.reason == Reason::Rewound).map(|records| &records.manifest)
+    }
+
     /// Fails with the [refusal](Start::refusal), and otherwise logs the warnings about targets.
     pub fn accept(&self, plan: &Plan) -> Result<()> {
         self.refusal.clone().map_or(Ok(()), Err)?;
@@ -471,7 +487,14 @@ impl Start {
     pub fn report(&self, plan: &Plan) {
         self.repairs.iter().for_each(|repair| warn!("{}", repair.as_deref().unwrap_or_else(|error| error.message())));
         self.repair_effects.iter().for_each(|(id, effect)| warn!("{} {effect}", describe_step(plan, *id)));
-        let Some(checkpoint) = &self.checkpoint else { return };
+        let Some(checkpoint) = &self.checkpoint else {
+            self.decision.pasts.iter().for_each(|(id, past)| info!("{} {past}", describe_step(plan, *id)));
+            return self
+                .decision
+                .caveats
+                .iter()
+                .for_each(|(id, caveat)| warn!("{} {caveat}", describe_step(plan, *id)));
+        };
         if !self.beginning.finished {
             return self.decision.report(plan, checkpoint);
         }

@@ -20,6 +20,9 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Micros};
 use std::collections::BTreeSet;
 
+/// The version that the log records with each start.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// What earlier runs have left for a start.
 #[derive(Default)]
 pub struct Stored {
@@ -27,6 +30,8 @@ pub struct Stored {
     pub checkpoint: Option<Manifest>,
     /// The store that has the objects of `checkpoint`, if that is a savepoint.
     pub savepoint_store: Option<Store>,
+    /// True if another release has written the newest checkpoint.
+    pub is_of_other_release: bool,
     /// True if the input had ended at `checkpoint`.
     pub(crate) has_ended: bool,
     /// The newest checkpoint of a pipeline that reads its input again. Its records are still to be published.
@@ -108,8 +113,13 @@ impl Stored {
             Some(latest) if latest.stopped => LeftBacklog::find(store, latest.generation)?.map(|left| left.sinks),
             _ => None,
         };
+        let writer = log.latest_checkpoint().map(|latest| latest.generation);
+        let is_of_other_release = log.records().iter().any(|(_, record)| {
+            matches!(record, Record::Start { generation, version, .. } if Some(*generation) == writer && version != VERSION)
+        });
         Ok(Stored {
             checkpoint,
+            is_of_other_release,
             left_at_stop,
             history: Some(History::new(store, log)),
             location: store.location().to_owned(),
@@ -161,7 +171,8 @@ impl Stored {
 
     /// Counts the records of the checkpoint as published, as they are once its run has stopped.
     pub fn assume_published(&mut self) {
-        self.checkpoint.iter_mut().for_each(|manifest| manifest.mark_published(&BTreeSet::new()));
+        let manifests = self.checkpoint.iter_mut().chain(&mut self.abandoned);
+        manifests.for_each(|manifest| manifest.mark_published(&BTreeSet::new()));
     }
 }
 

@@ -1,7 +1,7 @@
 //! `highwater check`: plans pipelines without running them, and reports their mistakes.
 
 use super::definition::{Definition, key_value};
-use super::{connections, files};
+use super::{connections, files, upgrade};
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::{print_data, print_error, print_line, print_note};
 use crate::project::manifest::{MANIFEST, Project};
@@ -90,8 +90,12 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
 pub fn check(definition: &Definition, is_offline: bool, connectors: &dyn Connectors) -> Result<Checked, Failure> {
     let connectors = &Siblings::of(&definition.file, connectors)?;
     let offline = Offline::new(connectors);
-    let plan = if is_offline { definition.plan_offline(&offline)? } else { Some(definition.plan(connectors)?) };
-    plan.iter().try_for_each(Plan::check)?;
+    let mut plan = if is_offline { definition.plan_offline(&offline)? } else { Some(definition.plan(connectors)?) };
+    if let Some(plan) = &mut plan {
+        plan.check()?;
+        let effects = upgrade::preview(plan)?;
+        plan.warnings.extend(effects);
+    }
     Ok(Checked {
         plan,
         uninferred: offline.omissions.tables(),

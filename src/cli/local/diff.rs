@@ -21,7 +21,8 @@ use highwater_runtime::StartFrom;
 use highwater_runtime::backfill::BackfillOptions;
 use highwater_server::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::diff::{Diff, DiffQuery, compare_with_spool, write_spool};
-use highwater_server::definition::submission::StartOptions;
+use highwater_server::definition::ordered_start::OrderedStart;
+use highwater_server::definition::start_options::StartOptions;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -91,8 +92,12 @@ pub struct OldArguments {
 pub struct NewArguments {
     #[command(flatten)]
     side: Side,
-    #[command(flatten)]
-    change: ChangeArguments,
+    /// Number of example rows
+    #[arg(long, value_name = "N")]
+    examples: usize,
+    /// As for `run`
+    #[arg(long)]
+    ordered_start: OrderedStart,
 }
 
 /// One of the two definitions, whose settings name the pipeline and its store.
@@ -161,9 +166,13 @@ pub fn replay_old(OldArguments { side, epochs }: &OldArguments, connectors: &dyn
 }
 
 /// Replays the new definition for a server, and prints the difference, or null if both have to be replayed again.
-pub fn replay_new(NewArguments { side, change }: &NewArguments, connectors: &dyn Connectors) -> Result<()> {
-    let (plan, store) = side.open(Purpose::of_start(change.recompute), connectors)?;
-    print_data(serde_json::json!(change.compare(plan, &store, &side.spool)?))
+pub fn replay_new(
+    NewArguments { side, examples, ordered_start }: &NewArguments,
+    connectors: &dyn Connectors,
+) -> Result<()> {
+    let options = ordered_start.options()?.backfill();
+    let (plan, store) = side.open(Purpose::of_start(options.recompute), connectors)?;
+    print_data(serde_json::json!(compare_with_spool(plan, &store, options, &side.spool, *examples, &context())?))
 }
 
 impl Side {

@@ -1,5 +1,6 @@
 //! `highwater run`: a pipeline on threads, on processes of this machine, or on several machines.
 
+mod background;
 mod catalogs;
 pub(in crate::cli) mod child_process;
 mod choices;
@@ -16,15 +17,14 @@ mod version;
 
 use super::default_store;
 use super::definition::{Definition, Planned, read};
+use super::run::background::Jobs;
 use super::run::metrics::MetricsArguments;
 use super::run::progress::{Progress, REFRESH, relay};
 use super::run::requested_repairs::{TakenRequests, skip_command};
 use super::run::supervisor::supervise;
-use super::stop;
 use crate::cli::shell::ask::SessionThread;
 use crate::cli::shell::format::Format;
 use crate::cli::signals::Signals;
-use crate::cli::start_flags::StartFlags;
 use crate::resume::Purpose;
 use clap::Args;
 use highwater_broker::{self as broker, Broker};
@@ -32,31 +32,28 @@ use highwater_builtin::extensions::Extensions;
 use highwater_checkpoint::log::{Attempt, Order, Origin, Starter};
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::worked::VersionDigest;
-use highwater_connector::Context;
 use highwater_core::error::{Cause, Error, ErrorKind, Result};
 use highwater_core::terminal::visible;
 use highwater_core::time::{Clock, Epoch, PollInterval, SystemClock};
 use highwater_core::tls::Tls;
 use highwater_core::{fail, loopback};
 use highwater_functions::python::preload;
-use highwater_plan::{Action, Connectors, Plan, Settings};
+use highwater_plan::mirrors::Mirror;
+use highwater_plan::{Action, Connectors, Plan};
 use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
 use highwater_runtime::metrics::Role;
 use highwater_runtime::process::memory::release_memory_of_start;
 use highwater_runtime::process::spawn::{Assignment, Children, spawn_with_errors, start_ticks};
 use highwater_runtime::{self as runtime, Environment, Running, StartFrom, StartOptions, Workers};
-use highwater_server::admin_socket;
-use highwater_server::attempt::{handover, memory};
+use highwater_server::attempt::memory;
 use highwater_server::child::{self, BROKER_ENV, host, known_suspect, root_process, watch_supervisor, write_suspect};
 use highwater_server::definition::ordered_start::OrderedStart;
-use highwater_server::diagnosis::transactions::TransactionMonitor;
-use highwater_server::shared_views::Sharing;
+use highwater_server::definition::start_options::StartOptions as StartFlags;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Interval at which the end of a run is polled.
@@ -138,7 +135,7 @@ enum ProcessRole {
 
 /// Runs the pipeline. Statements of `--ask` may call the functions of `extensions`.
 pub fn run(mut arguments: Arguments, connectors: &dyn Connectors, extensions: &Extensions) -> Result<()> {
-    if let Some(first_start) = arguments.start_flags.options().kept()? {
+    if let Some(first_start) = arguments.start_flags.kept()? {
         arguments.ordered_start.first_start = first_start;
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
@@ -153,6 +150,7 @@ pub fn run(mut arguments: Arguments, connectors: &dyn Connectors, extensions: &E
     result.map_err(|error| if error.is_replan() { child::exit_to_replan(error) } else { error })
 }
 
+/// Plans the definition, and then supervises its runs or is one itself.
 fn run_version(
     arguments: &Arguments,
     version: Option<VersionDigest>,
@@ -165,171 +163,189 @@ fn run_version(
     let supervised = assignment.is_none() && watch_supervisor()?;
     let standalone = assignment.is_none() && !supervised;
     let may_supervise = standalone && arguments.allows_restarts();
-    let purpose = Purpose::of_start(arguments.ordered_start.first_start.recompute);
-    let planned = if may_supervise {
-        version::plan_with_retries(&arguments.definition, &arguments.start_from(), connectors)?
-    } else {
-        arguments.definition.planned_as_run(purpose, &arguments.start_from(), connectors)?
-    };
-    let (Planned { plan, origin }, name_found) =
-        match arguments.definition.replanned_as_on_server(&planned, purpose, &arguments.start_from(), connectors) {
-            Ok(renamed) => (renamed.unwrap_or(planned), Ok(())),
-            Err(error) => (planned, Err(error)),
-        };
-    plan.check()?;
-    let stored = plan.settings.checkpoint_store.is_some();
-    arguments.refuse_without(stored)?;
-    arguments.check_interactive(&plan)?;
+    let (Planned { plan, origin }, name_found) = arguments.plan(may_supervise, connectors)?;
     if standalone {
         default_store::prepare(&plan, &arguments.definition.file, arguments.hosts.is_some())?;
     }
+
     let attempt = child::attempt()?;
-    if may_supervise && stored {
-        let broker = if plan.needs_embedded_broker() { Some(embedded_broker(arguments)?) } else { None };
+    let broker = if standalone && plan.needs_embedded_broker() { Some(embedded_broker(arguments)?) } else { None };
+    let address = broker.as_ref().map(Broker::address);
+    if may_supervise && plan.settings.checkpoint_store.is_some() {
         let timer = version::refusal_timer(&arguments.definition);
-        return supervise(&plan, broker.as_ref().map(Broker::address).as_deref(), &clock, signals, timer);
+        return supervise(&plan, address.as_deref(), &clock, signals, timer);
     }
+
     // only now, so that a supervisor waits for a store that does not answer
     name_found?;
     let on_machine = assignment.as_ref().map_or(0, |child| child.process);
-    let process = arguments.process.unwrap_or_default() + on_machine;
-    fail::set_process(process);
-    if process == 0 {
-        let flink_note = arguments.definition.flink_note();
-        flink_note.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{}", visible(warning)));
+    let process = Process {
+        arguments,
+        connectors,
+        extensions,
+        clock,
+        on_machine,
+        number: arguments.process.unwrap_or_default() + on_machine,
+        attempt,
+        broker: address.or_else(|| std::env::var(BROKER_ENV).ok()),
+        mirrors: if assignment.is_none() { plan.mirrors.clone() } else { Vec::new() },
+    };
+    process.run(plan, origin, version, assignment, signals)
+}
+
+/// This process, once it is known to run workers.
+struct Process<'a> {
+    arguments: &'a Arguments,
+    connectors: &'a dyn Connectors,
+    extensions: &'a Extensions,
+    clock: Arc<dyn Clock>,
+    /// Its number among the processes of its machine, and among all.
+    on_machine: usize,
+    number: usize,
+    /// The server's attempt that it belongs to.
+    attempt: Option<Attempt>,
+    /// The address of the embedded broker.
+    broker: Option<String>,
+    /// The mirrors that it watches.
+    mirrors: Vec<Mirror>,
+}
+
+impl Process<'_> {
+    /// Joins the other processes, starts the workers and the jobs beside them, and waits for their end.
+    fn run(
+        &self,
+        plan: Plan,
+        origin: Origin,
+        version: Option<VersionDigest>,
+        assignment: Option<Assignment>,
+        signals: Signals,
+    ) -> Result<()> {
+        let Process { arguments, clock, .. } = self;
+        fail::set_process(self.number);
+        if self.number == 0 {
+            let flink_note = arguments.definition.flink_note();
+            flink_note.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{}", visible(warning)));
+        }
+        let listener = arguments.metrics.open(self.on_machine)?;
+        let live = assignment.is_none() && arguments.shows_progress_line(&plan);
+        let explain = |error| catalogs::explain(error, &self.mirrors);
+        let joined = join(arguments, assignment, &plan, self.attempt.as_ref(), self.broker.as_deref(), live, clock);
+        let (workers, role) = joined.map_err(explain)?;
+
+        let mut plan = choices::agree(plan, &workers, &arguments.definition, self.connectors)?;
+        self.check_code(&plan)?;
+        let store = self.open_store(&plan)?;
+        let mut start_options = self.start_options(&plan, &origin)?;
+        let own_store = store.as_ref().filter(|_| self.attempt.is_none());
+        let requests = own_store.map(|store| TakenRequests::take(store, &mut start_options)).transpose()?;
+        let interactive = arguments.ask && !matches!(role, ProcessRole::Child);
+        let known = interactive.then(|| arguments.definition.with_functions(self.extensions)).transpose()?;
+
+        let processes = if matches!(role, ProcessRole::Single) { 1 } else { usize::from(arguments.processes) };
+        let own_limit = plan.settings.memory_limit;
+        memory::set_first_share(own_limit, processes);
+        plan.settings.memory_limit = own_limit.or_else(memory::default_limit);
+        arguments.share_sinks(&mut plan);
+        let order = start_options.order.clone();
+        let jobs = Jobs { plan: plan.clone(), store, version, listener, processes, own_limit, order };
+
+        signals.starting();
+        let running = self.start(plan, workers, start_options, &role).map_err(explain);
+        let running = running.inspect_err(|error| requests.iter().for_each(|taken| taken.finish(0, Some(error))))?;
+        let run_control = running.control();
+        requests.iter().try_for_each(|taken| taken.watch(Arc::clone(&run_control)))?;
+        let jobs = jobs.start(self, &running)?;
+        let session = known.map(|known| SessionThread::start(running.views(), &run_control, known)).transpose()?;
+        signals.running(Arc::clone(&run_control), session.as_ref().map(SessionThread::control));
+
+        let result = wait_with_progress(running, &role, live, clock, &explain);
+        requests.iter().for_each(|taken| taken.finish(run_control.generation(), result.as_ref().err()));
+        jobs.finish(&result);
+        signals.close();
+        if let Some(suspect) = run_control.suspect() {
+            write_suspect(&suspect);
+        }
+        let session_result = session.map_or(Ok(()), |session| session.end(&result));
+        role.end(result.and(session_result))
     }
-    let listener = arguments.metrics.open(on_machine)?;
-    let broker = if standalone && plan.needs_embedded_broker() { Some(embedded_broker(arguments)?) } else { None };
-    let address = broker.as_ref().map(Broker::address).or_else(|| std::env::var(BROKER_ENV).ok());
-    let live = !arguments.no_progress
-        && assignment.is_none()
-        && !arguments.ask
-        && std::io::stderr().is_terminal()
-        && !(std::io::stdout().is_terminal() && plan.sinks().any(|(_, sink)| sink.connector == "print"));
-    let mirrors = if assignment.is_none() { plan.mirrors.clone() } else { Vec::new() };
-    let pipeline = plan.settings.name.clone();
-    let explain = |error| catalogs::explain(error, &mirrors);
-    let (workers, role) =
-        join(arguments, assignment, &plan, attempt.as_ref(), address.as_deref(), live, &clock).map_err(explain)?;
-    let plan = choices::agree(plan, &workers, &arguments.definition, connectors)?;
-    arguments.definition.check_requirements(&plan)?;
-    if attempt.is_some() {
+
+    fn check_code(&self, plan: &Plan) -> Result<()> {
+        self.arguments.definition.check_requirements(plan)?;
         // a version that this node cannot run must fail before its first checkpoint, so that it is rolled back
-        preload::load_all()?;
+        if self.attempt.is_some() { preload::load_all() } else { Ok(()) }
     }
-    // only process 0 looks for requests in the store: another one could pass a drain on only as a stop
-    let store = match (&plan.settings.checkpoint_store, process) {
-        (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
-        _ => None,
-    };
-    store.as_ref().map_or(Ok(()), fencing::expect_conditional_writes)?;
-    let is_attempt = attempt.is_some();
-    let mut start_options = arguments.start_options(origin.clone(), attempt, connectors)?;
-    let command = skip_command(&arguments.definition, &plan, &origin, &start_options.repairs.skips, is_attempt);
-    start_options.repairs.command = Some(command);
-    start_options.has_default_store = default_store::is_used(&plan, &arguments.definition.file);
-    let own_store = store.as_ref().filter(|_| start_options.order.attempt.is_none());
-    let requests = own_store.map(|store| TakenRequests::take(store, &mut start_options)).transpose()?;
-    let order = start_options.order.clone();
-    let context = Context { embedded_broker: address.clone(), clock: Arc::clone(&clock), workers: 1 };
-    let monitor = (process == 0).then(|| TransactionMonitor::new(&plan, context));
-    let environment = Environment { embedded_broker: address, start_options, ..Environment::new(Arc::clone(&clock)) };
-    let interactive = arguments.ask && !matches!(role, ProcessRole::Child);
-    let known = interactive.then(|| arguments.definition.with_functions(extensions)).transpose()?;
-    let processes = if matches!(role, ProcessRole::Single) { 1 } else { usize::from(arguments.processes) };
-    let own_limit = plan.settings.memory_limit;
-    memory::set_first_share(own_limit, processes);
-    let memory_limit = own_limit.or_else(memory::default_limit);
-    let mut plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
-    arguments.share_sinks(&mut plan);
-    let copies = plan.copies.clone();
-    let sharing = Sharing::of_process().filter(|_| is_attempt && !plan.own_views.is_empty());
-    let sharing = sharing.zip(store.clone()).map(|(sharing, store)| (sharing, store, plan.clone()));
-    signals.starting();
-    let follower = child::follower();
-    let running = match follower {
-        Some(number) => runtime::start_follower(plan, workers, environment, number),
-        None => runtime::start_with(plan, workers, environment),
-    };
-    let running = running.map_err(|error| match &role {
-        ProcessRole::Parent(children) => children.explain_start(error),
-        _ => error,
-    });
-    let running =
-        running.map_err(explain).inspect_err(|error| requests.iter().for_each(|taken| taken.finish(0, Some(error))))?;
-    requests.iter().try_for_each(|taken| taken.watch(running.control()))?;
-    if process == 0 && !mirrors.is_empty() && !arguments.ask {
-        catalogs::watch(mirrors.clone(), &running, Arc::clone(&clock))?;
+
+    /// Only process 0 looks for requests in the store: another one could pass a drain on only as a stop.
+    fn open_store(&self, plan: &Plan) -> Result<Option<Store>> {
+        let (Some(location), 0) = (&plan.settings.checkpoint_store, self.number) else { return Ok(None) };
+        let store = Store::open(location, &plan.settings.name)?;
+        fencing::expect_conditional_writes(&store).map(|()| Some(store))
     }
-    if let Some(listener) = listener {
-        listener.serve(&running)?;
+
+    fn start_options(&self, plan: &Plan, origin: &Origin) -> Result<StartOptions> {
+        let definition = &self.arguments.definition;
+        let mut options = self.arguments.start_options(origin.clone(), self.attempt.clone(), self.connectors)?;
+        let command = skip_command(definition, plan, origin, &options.repairs.skips, self.attempt.is_some());
+        options.repairs.command = Some(command);
+        options.has_default_store = default_store::is_used(plan, &definition.file);
+        Ok(options)
     }
-    if let Some(first) = child::admin_socket() {
-        // only the first process on a machine answers for the others
-        let processes = if on_machine == 0 { processes } else { 1 };
-        let mut views = running.views();
-        if !views.list().is_empty() {
-            let functions = arguments.definition.with_functions(extensions).unwrap_or_else(|_| extensions.clone());
-            views = views.knowing(Arc::new(functions));
+
+    fn start(&self, plan: Plan, workers: Workers, start_options: StartOptions, role: &ProcessRole) -> Result<Running> {
+        let embedded_broker = self.broker.clone();
+        let environment = Environment { embedded_broker, start_options, ..Environment::new(Arc::clone(&self.clock)) };
+        let running = match child::follower() {
+            Some(number) => runtime::start_follower(plan, workers, environment, number),
+            None => runtime::start_with(plan, workers, environment),
+        };
+        running.map_err(|error| match role {
+            ProcessRole::Parent(children) => children.explain_start(error),
+            _ => error,
+        })
+    }
+}
+
+impl ProcessRole {
+    /// The result of the command, for the `result` of this process's workers.
+    fn end(self, result: Result<()>) -> Result<()> {
+        match (result, self) {
+            // process 0 knows of the failure and reports it for all
+            (Err(_), ProcessRole::Child) => std::process::exit(0),
+            (result, ProcessRole::Parent(children) | ProcessRole::Host(children)) => {
+                result.and_then(|()| children.wait(CHILD_EXIT_TIMEOUT))
+            }
+            (result, _) => result,
         }
-        // the pipeline runs even if its admin socket cannot be opened
-        if let Err(error) = admin_socket::open(
-            &admin_socket::path_of(&first, on_machine),
-            &running,
-            processes,
-            views,
-            monitor,
-            metrics::routes(&running).merge(memory::routes(own_limit)).merge(handover::routes(
-                running.control(),
-                follower,
-                order,
-            )),
-        ) {
-            tracing::warn!("{error}");
-        }
-    }
-    let export =
-        sharing.map(|(sharing, store, plan)| sharing.export(running.views(), &plan, store, follower.is_some()));
-    let export = export.transpose()?;
-    let record = |(version, store)| version::Recorder::start(version, store, running.control(), is_attempt);
-    let recorder = version.zip(store.clone()).map(record).transpose()?;
-    let over = Arc::new(AtomicBool::new(false));
-    if let Some(store) = store {
-        refused_copies::retry(if arguments.ask { &[] } else { &mirrors }, pipeline, &store, running.control(), &clock)?;
-        repairs::start(copies, &store, &running, &clock)?;
-        let (run_control, over) = (running.control(), Arc::clone(&over));
-        let listen = move || stop::listen(&store, &run_control, &|| over.load(Ordering::Acquire));
-        let thread = std::thread::Builder::new().name("requests".into()).spawn(listen);
-        thread.map_err(|error| Error::unavailable("no thread is left").caused_by(error))?;
-    }
-    let run_control = running.control();
-    let session = known.map(|known| SessionThread::start(running.views(), &run_control, known)).transpose()?;
-    signals.running(Arc::clone(&run_control), session.as_ref().map(SessionThread::control));
-    let result = wait_with_progress(running, &role, live, &clock, &explain);
-    requests.iter().for_each(|taken| taken.finish(run_control.generation(), result.as_ref().err()));
-    if let Some(recorder) = recorder {
-        recorder.finish(&result);
-    }
-    if let Some(export) = export.filter(|_| result.is_ok()) {
-        export.finish();
-    }
-    signals.close();
-    if let Some(suspect) = run_control.suspect() {
-        write_suspect(&suspect);
-    }
-    over.store(true, Ordering::Release);
-    let session_result = session.map_or(Ok(()), |session| session.end(&result));
-    match (result.and(session_result), role) {
-        // process 0 knows of the failure and reports it for all
-        (Err(_), ProcessRole::Child) => std::process::exit(0),
-        (result, ProcessRole::Parent(children) | ProcessRole::Host(children)) => {
-            result.and_then(|()| children.wait(CHILD_EXIT_TIMEOUT))
-        }
-        (result, _) => result,
     }
 }
 
 impl Arguments {
+    /// The checked plan, and the error if the name under which a server has run the pipeline could not be looked up.
+    fn plan(&self, may_supervise: bool, connectors: &dyn Connectors) -> Result<(Planned, Result<()>)> {
+        let purpose = Purpose::of_start(self.ordered_start.first_start.recompute);
+        let from = &self.start_from();
+        let planned = if may_supervise {
+            version::plan_with_retries(&self.definition, from, connectors)?
+        } else {
+            self.definition.planned_as_run(purpose, from, connectors)?
+        };
+        let (planned, name_found) = match self.definition.replanned_as_on_server(&planned, purpose, from, connectors) {
+            Ok(renamed) => (renamed.unwrap_or(planned), Ok(())),
+            Err(error) => (planned, Err(error)),
+        };
+
+        planned.plan.check()?;
+        self.refuse_without(planned.plan.settings.checkpoint_store.is_some())?;
+        self.check_interactive(&planned.plan)?;
+        Ok((planned, name_found))
+    }
+
+    /// True if the terminal is free for a line that is redrawn.
+    fn shows_progress_line(&self, plan: &Plan) -> bool {
+        let prints_rows = std::io::stdout().is_terminal() && plan.sinks().any(|(_, sink)| sink.connector == "print");
+        !self.no_progress && !self.ask && std::io::stderr().is_terminal() && !prints_rows
+    }
+
     /// True if a pipeline with checkpoints is to run under a supervisor.
     fn allows_restarts(&self) -> bool {
         !self.no_restart && !self.ask && self.hosts.is_none() && self.definition.file != Path::new("-")

@@ -6,13 +6,12 @@ use super::effects::warn_of_outdated;
 use crate::cli::local::run::progress::waiting_rows_text;
 use crate::cli::local::tables::{Table, table};
 use crate::cli::print_note;
-use crate::cli::start_flags::StartFlags;
 use crate::cli::wrapping::fit_to_stdout;
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
 use highwater_core::time::{Clock, SystemClock};
+use highwater_server::definition::start_options::StartOptions;
 use highwater_server::definition::stored_state::Removed;
-use highwater_server::definition::submission::StartOptions;
 use highwater_server::diagnosis::why::{Cause, Detail, Health};
 use highwater_server::model::accounts::TableAccount;
 use highwater_server::model::audit::AuditEntry;
@@ -65,7 +64,7 @@ pub struct StartArguments {
     #[arg(long)]
     restart: bool,
     #[command(flatten)]
-    first_start: StartFlags,
+    first_start: StartOptions,
 }
 
 /// Arguments of `rm`.
@@ -306,7 +305,7 @@ pub fn logs(arguments: &LogArguments) -> Result<()> {
 /// Starts a pipeline that does not run.
 pub fn start(arguments: &StartArguments) -> Result<()> {
     if arguments.restart {
-        if arguments.first_start.options() != StartOptions::default() {
+        if arguments.first_start != StartOptions::default() {
             let error =
                 Error::invalid("a restart resumes from the latest checkpoint, and takes no options for checkpoints");
             return Err(error.help("stop the pipeline, and then start it with them"));
@@ -315,8 +314,7 @@ pub fn start(arguments: &StartArguments) -> Result<()> {
     }
     let PipelineArguments { name, server } = &arguments.pipeline;
     let client = server.client()?;
-    let summary: Summary =
-        client.send(Method::POST, &["pipelines", name, "start"], &arguments.first_start.options())?;
+    let summary: Summary = client.send(Method::POST, &["pipelines", name, "start"], &arguments.first_start)?;
     client.show(&summary, headline)
 }
 

@@ -7,7 +7,8 @@ use clap::Args;
 use highwater_checkpoint::savepoint::parse_automatic_name;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_server::definition::files::SentFile;
-use highwater_server::definition::submission::{StartOptions, Submission};
+use highwater_server::definition::start_options::StartOptions;
+use highwater_server::definition::submission::Submission;
 use highwater_server::model::view::{Details, Version};
 
 /// Arguments of `rollback`.
@@ -43,7 +44,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             .help(format!("`highwater status {name}` lists its versions"))
     })?;
     print_note(format!("note: {name} goes back from version {current} to version {}", version.version));
-    let chosen = arguments.deployment.first_start.options();
+    let chosen = arguments.deployment.first_start.clone();
     let undo = chosen.from_savepoint.is_none() && chosen.reprocess.is_none() && !chosen.from_now;
     let submission = Submission {
         first_start: StartOptions { undo, ..StartOptions::default() },

@@ -8,7 +8,6 @@ use super::pipelines::headline;
 use super::project::{self, Scope};
 use crate::cli::local::definition::{Definition, read};
 use crate::cli::print_note;
-use crate::cli::start_flags::StartFlags;
 use crate::project::manifest::Workers;
 use crate::project::variables::project_of;
 use clap::Args;
@@ -18,7 +17,8 @@ use highwater_server::cluster::record::Autoscale;
 use highwater_server::definition::connections::Connections;
 use highwater_server::definition::diff::{Diff, DiffQuery};
 use highwater_server::definition::files::encoded;
-use highwater_server::definition::submission::{StartOptions, Submission};
+use highwater_server::definition::start_options::StartOptions;
+use highwater_server::definition::submission::Submission;
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::live::Live;
 use highwater_server::model::outputs::OutdatedOutput;
@@ -86,7 +86,7 @@ pub struct Deployment {
     #[arg(long, help_heading = "Checkpoints")]
     no_savepoint: bool,
     #[command(flatten)]
-    pub(super) first_start: StartFlags,
+    pub(super) first_start: StartOptions,
 }
 
 /// The files that a submission has looked for on this machine.
@@ -140,7 +140,7 @@ pub fn deploy(
     local: &LocalFiles,
 ) -> Result<()> {
     let LocalFiles { project: project_files, missing } = local;
-    let options = arguments.first_start.options();
+    let options = arguments.first_start.clone();
     let undo = submission.first_start.undo;
     let goes_back = undo || options.from_savepoint.is_some();
     let submission = Submission {
@@ -179,7 +179,7 @@ pub fn deploy(
     } else {
         note_recomputed(&summary.effects);
     }
-    if arguments.first_start.options().recompute {
+    if arguments.first_start.recompute {
         note_idle_recompute(&summary.name, &summary.effects);
     }
     if arguments.wait {

@@ -156,12 +156,7 @@ pub fn try_connections(arguments: &Arguments, connectors: &dyn Connectors) -> Re
 
 /// Compares a definition with the state that it would restore, and prints the result.
 pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Result<()> {
-    let mut options = arguments.ordered_start.options()?;
-    if matches!(options.from, StartFrom::Input(_)) {
-        // The checkpoint still tells which state is dropped, and no source need be asked for its past where all is read again.
-        options.from = StartFrom::Latest;
-        options.from_now = true;
-    }
+    let options = arguments.ordered_start.options()?;
     let from = &options.from;
     let plan = arguments.inspected.planned(Purpose::of_start(options.recompute), from, connectors)?.plan;
     let store = Store::open(
@@ -170,7 +165,7 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
     )?;
     let mut stored = Stored::read(&store, &Log::read(&store)?, from)?;
     // if the stop fails to publish, the start refuses the change, and the server goes back
-    if arguments.stops_first && *from == StartFrom::Latest {
+    if arguments.stops_first && matches!(from, StartFrom::Latest | StartFrom::Input(_)) {
         stored.assume_published();
     }
     let context = Context {

@@ -35,7 +35,10 @@ fn a_change_is_seen_beforehand_and_a_new_view_has_the_whole_past() {
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
     machine.ask(&["stop", "shop"]);
     let (code, same, _) = machine.run(&["show", "diff", "shop", "shop.sql"]);
-    assert!(code == 0 && same.contains("with 4 records\nlarge: the same\ntotals: the same\n"), "{same}");
+    assert!(
+        code == 0 && same.contains("with 4 records\nlarge: the same over all input\ntotals: the same over all input\n"),
+        "{same}"
+    );
 
     let changed = shop(&source, 6) + "CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM orders;";
     fs::write(machine.path("shop.sql"), &changed).unwrap();
@@ -146,7 +149,12 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
         ("'a, b'", "'a', 'b'", 1, "lists: 1 row appears, 1 row vanishes"),
         ("> 1000", "> 2000", 1, "rare: its query changes, but there were no rows to compare"),
         ("'out/'", "'other/'", 1, "lists: option 'path' changes"),
-        ("TABLE lists", "TABLE arrays", 1, "arrays: is renamed from lists\nhours: the same\nrare: the same"),
+        (
+            "TABLE lists",
+            "TABLE arrays",
+            1,
+            "arrays: is renamed from lists\nhours: the same over all input\nrare: the same",
+        ),
         ("'5' SECOND", "'30' SECOND", 0, "hours: the same"),
     ] {
         fs::write(machine.path("new.sql"), old.replace(from, to)).unwrap();
@@ -189,7 +197,10 @@ fn rows_that_come_only_from_state_do_not_test_a_change() {
     let (code, diff, error) = machine.run(&["show", "diff", "p", "new.sql", "--from-now", "--from", &checkpoint]);
     let untested = |name| diff.contains(&format!("{name}: its query changes, but there were no rows to compare"));
     assert!(code == 1 && ["hours", "mixed", "shown"].into_iter().all(untested), "{diff}{error}");
-    assert!(diff.contains("tested: the same") && diff.contains("seen: the same"), "{diff}");
+    assert!(
+        diff.contains("tested: the same in these epochs") && diff.contains("seen: the same over all input"),
+        "{diff}"
+    );
 }
 
 #[test]

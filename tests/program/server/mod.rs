@@ -7,6 +7,8 @@ mod collisions;
 mod commands;
 mod container;
 mod diff;
+#[cfg(feature = "postgres")]
+mod edits;
 mod guards;
 mod handovers;
 mod insight;

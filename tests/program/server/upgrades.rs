@@ -83,7 +83,7 @@ fn changed_windows_are_refused_until_they_are_read_again_once() {
     assert!(
         lines[1].ends_with(" table \"windows\"")
             && lines[2].starts_with("its state is backfilled from ")
-            && lines[2].ends_with("table \"seconds\", read again"),
+            && lines[2].ends_with("table \"seconds\", read again, because its query has changed"),
         "{effect}"
     );
     assert_eq!(code, 0, "{error}");

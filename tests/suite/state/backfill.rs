@@ -7,7 +7,9 @@ mod keyed_sinks;
 mod open_windows;
 mod previews;
 mod projections;
+mod reprocess;
 mod undo;
+mod verdicts;
 
 use crate::support::landing::{Run, net_rows, newest_manifest};
 use crate::support::pipeline::{for_seeds, random_state_memory, texts};

@@ -52,7 +52,8 @@ pub struct Maintenance {
 
 impl Default for Maintenance {
     fn default() -> Self {
-        let sweep_age = Duration::from_secs(10 * 60);
+        // A replay that goes back as far as it can still has time to restore its checkpoint.
+        let sweep_age = highwater_checkpoint::old_records::REACH + Duration::from_mins(2);
         Maintenance { deltas_min: 128, merge_every: 32, sweep_every: 16, sweep_age, part_bytes: 32 << 20, follow: true }
     }
 }

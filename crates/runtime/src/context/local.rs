@@ -19,7 +19,7 @@ use highwater_connector::schema_change::NarrowColumn;
 use highwater_core::error::Error;
 use highwater_core::state::groups_of;
 use highwater_core::time::Epoch;
-use highwater_plan::{Interval, Plan, StepId};
+use highwater_plan::{Interval, Plan, SourceStep, StepId};
 use highwater_start::backfill::roles::Backfill;
 use highwater_start::beginning::Beginning;
 use highwater_start::repairs::{RecordId, Repairs};
@@ -131,6 +131,11 @@ impl Local {
     /// True if this run reads a snapshot of `table`, which an earlier run has read.
     pub fn takes_new_snapshot(&self, table: &str) -> bool {
         self.beginning().new_snapshots.contains(table)
+    }
+
+    /// True if checkpoints wait until source step `id` has read the rows that it had at the start. A database has a snapshot instead.
+    pub fn awaits_backlog(&self, id: StepId, step: &SourceStep) -> bool {
+        self.backfill().reprocessed.contains(&id) && step.source.log().is_none()
     }
 
     /// If `source` is absent at the start of the run, the source whose connection it will join.

@@ -8,6 +8,7 @@ use crate::context::local::Local;
 use crate::source::leftovers::Leftovers;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::manifest::ManifestRef;
+use highwater_checkpoint::old_records;
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::sweep::{find_garbage, find_old_records};
 use highwater_core::error::{ErrorKind, Result};
@@ -140,6 +141,9 @@ impl LogWriter {
             let is_recent = |at: Micros| Duration::from_micros(self.clock.wall().abs_diff(at)) < pause;
             let skips_objects = self.sweeper.has_succeeded() && self.listed_at.is_some_and(is_recent);
             self.sweeper.sweep(|| {
+                if self.maintenance.sweep_age > old_records::REACH {
+                    old_records::save(&self.store, log, self.retain)?;
+                }
                 if skips_objects {
                     return find_old_records(&self.store, log, self.retain);
                 }

@@ -87,7 +87,11 @@ impl SplitAssigner {
 
             let open = splits.iter().filter(|split| split.watermark != Watermark::END);
             let phases = open.map(|split| (split.number, source.source.phase(split.start.id())));
-            snapshots.watch(id, sources.logs.number_of(id), local.takes_new_snapshot(&source.table), phases);
+            let is_compared = local.takes_new_snapshot(&source.table) || local.backfill().reprocessed.contains(&id);
+            snapshots.watch(id, sources.logs.number_of(id), is_compared, phases);
+            if local.awaits_backlog(id, source) {
+                snapshots.await_backlog(id, local.context.workers);
+            }
             if snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
                 let error = Error::invalid("a database cannot be read when 'tick' is a number of rows");
                 return Err(error.help("SET 'tick' to a duration").within(format!("table \"{}\"", source.table)));

@@ -307,10 +307,10 @@ impl<'scope> Dataflow<'scope, '_> {
             return rows;
         }
         let read = self.plan.sources_of(id);
-        let sources = self
-            .plan
-            .sources()
-            .filter(|(source, step)| read.contains(source) && self.local.takes_new_snapshot(&step.table));
+        let is_awaited = |source: &StepId, step: &SourceStep| {
+            self.local.takes_new_snapshot(&step.table) || self.local.backfill().reprocessed.contains(source)
+        };
+        let sources = self.plan.sources().filter(|(source, step)| read.contains(source) && is_awaited(source, step));
         let sources: Vec<u32> = sources.map(|(source, _)| source as u32).collect();
         let reports = self.scope.concatenate(sources.iter().map(|source| self.reports[&(*source as StepId)].clone()));
         let site = self.uncounted_site(id);

@@ -43,7 +43,7 @@ impl Bootstrap {
     }
 }
 
-/// The rows that a split of a lookup table had at the start of the run.
+/// The rows that a split of a lookup table, or of a reprocessed one, had at the start of the run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Backlog {
     /// They are being read, up to this position if that is known.
@@ -66,7 +66,7 @@ impl Backlog {
             warn!(
                 table,
                 %part,
-                "a lookup table has given no rows for {PATIENCE:?}, perhaps because of an open transaction; the join begins without the rest of them"
+                "the table has given no rows for {PATIENCE:?}, perhaps because of an open transaction; its readers go on without the rest of them"
             );
             Backlog::Read
         } else {

@@ -3,6 +3,8 @@
 //! A database keeps a snapshot only as long as its connection lives. Hence no checkpoint has a part of one: a run that dies before the end has
 //! committed nothing of it, and its successor takes a new one. The exception is a first snapshot that is
 //! [resumable](Phase::ResumableSnapshot) (ADR 33).
+//!
+//! The backlog of a source that is [reprocessed](highwater_start::backfill::roles::Backfill::reprocessed) delays checkpoints in the same way.
 
 use highwater_checkpoint::log::Binding;
 use highwater_connector::Phase;
@@ -19,6 +21,8 @@ const BINDINGS_MAX: usize = 10_000;
 #[derive(Default)]
 pub struct Snapshots {
     by_source: RefCell<BTreeMap<u32, Snapshot>>,
+    /// The reprocessed sources, each with a worker that still has rows from before the start.
+    backlogs: RefCell<BTreeSet<(u32, u32)>>,
     warned: Cell<bool>,
 }
 
@@ -52,8 +56,16 @@ impl Snapshots {
         }
     }
 
+    /// Delays checkpoints until all `workers` have read the rows that `source` has now.
+    pub fn await_backlog(&self, source: StepId, workers: usize) {
+        self.backlogs.borrow_mut().extend((0..workers as u32).map(|worker| (source as u32, worker)));
+    }
+
     /// Notes the watermarks and the ends of splits.
     pub fn on_report(&self, report: &Report) {
+        if !report.loading || report.ended {
+            self.backlogs.borrow_mut().remove(&(report.source, report.worker));
+        }
         let mut by_source = self.by_source.borrow_mut();
         let Some(snapshot) = by_source.get_mut(&report.source) else { return };
         snapshot.watermark = snapshot.watermark.max(report.reached);
@@ -80,7 +92,7 @@ impl Snapshots {
 
     /// True while no checkpoint may be taken.
     pub fn delay_checkpoint(&self) -> bool {
-        self.by_source.borrow().values().any(|snapshot| !snapshot.is_resumable)
+        !self.backlogs.borrow().is_empty() || self.by_source.borrow().values().any(|snapshot| !snapshot.is_resumable)
     }
 
     /// True until the splits that follow the snapshot of `source` may be read.
@@ -92,6 +104,14 @@ impl Snapshots {
     pub fn delay_stop(&self, drain: bool) -> bool {
         if !drain && !self.delay_checkpoint() {
             return false;
+        }
+        if !self.backlogs.borrow().is_empty() {
+            if !self.warned.replace(true) {
+                warn!(
+                    "the pipeline stops once its input has been reprocessed; if it is killed, it keeps its former state"
+                );
+            }
+            return true;
         }
         let reading = self.by_source.borrow().values().any(|snapshot| !snapshot.open.is_empty());
         if reading && !self.warned.replace(true) {

@@ -15,6 +15,7 @@ mod spool;
 pub use spool::{compare_with_spool, write_spool};
 
 use super::inspect::{Job, TIMEOUT, cannot_run};
+use super::ordered_start::OrderedStart;
 use crate::cluster::record::Name;
 use crate::cluster::state::find_pipeline;
 use crate::definition::stored_state::newest_checkpoint;
@@ -82,6 +83,9 @@ pub struct TableDiff {
     pub changes: Vec<String>,
     /// True if its query has changed, but no row has passed through the change
     pub untested: bool,
+    /// True if it was compared over all input that the pipeline has read, and not only over these epochs
+    #[serde(default)]
+    pub covers_all_input: bool,
     /// Number of rows that only the new definition gives
     pub appear: u64,
     /// Number of rows that only the old definition gives
@@ -148,18 +152,12 @@ impl Server {
             query.from.as_ref().map(|from| format!("--from={from}")),
             query.until.map(|until| format!("--until={until}")),
         ];
-        let switches = [
-            Some(format!("--examples={}", query.examples)),
-            options.allow_dropped_state.then(|| "--allow-dropped-state".to_owned()),
-            options.from_now.then(|| "--from-now".to_owned()),
-            options.recompute.then(|| "--recompute".to_owned()),
-            options.accept_gap.then(|| "--accept-gap".to_owned()),
-        ];
+        let examples = format!("--examples={}", query.examples);
+        let start = OrderedStart { first_start: options.kept()?.unwrap_or_default(), saves_first: false }.argument();
         let job = |arguments| Job { broker: broker.as_deref(), ..Job::planning(arguments) };
         let of_old: Vec<&str> =
             ["diff-old", &spool].into_iter().chain(range.iter().flatten().map(String::as_str)).collect();
-        let of_new: Vec<&str> =
-            ["diff-new", &spool].into_iter().chain(switches.iter().flatten().map(String::as_str)).collect();
+        let of_new = ["diff-new", &spool, &examples, &start];
         let old = old.placed(name, &definition);
         loop {
             self.ask_child::<()>(&old, &job(&of_old))?;

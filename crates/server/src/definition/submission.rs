@@ -2,14 +2,13 @@
 
 use super::files::{SentFile, checksums};
 use super::inspect::Draft;
-use crate::cluster::record::{Autoscale, Definition, FirstStart, Name, Owner};
+use super::start_options::StartOptions;
+use crate::cluster::record::{Autoscale, Definition, Name, Owner};
 use crate::node::Server;
 use crate::problem::Problem;
 use highwater_checkpoint::seal::checksum;
-use highwater_checkpoint::store::nonce;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::shared_views::ViewShapes;
-use highwater_start::repairs::Repairs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -95,54 +94,6 @@ fn default_file() -> String {
     "pipeline.sql".to_owned()
 }
 
-/// Options that apply until the pipeline has a checkpoint of its own
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct StartOptions {
-    /// Begin at this savepoint: its name, or the directory or URL to which it was moved
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from_savepoint: Option<String>,
-    /// Drop all state and read the input again into the same tables: from `beginning`, or from a time in RFC 3339
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reprocess: Option<String>,
-    /// State may be dropped that nothing gives again, such as unpublished records or the rows of a table with other types
-    #[serde(default)]
-    pub allow_dropped_state: bool,
-    /// New and changed queries apply to the rows to come, and keep the results so far: no table is read again for them
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub from_now: bool,
-    /// Compute all outdated results again, also those of queries with lookups or external functions, and replace the rows of another input
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub recompute: bool,
-    /// Keyed sinks whose targets are replaced by all rows of their queries. Rows of other writers are deleted
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub refill: Vec<String>,
-    /// A rollback: undo what later versions have done, and go on even if some results cannot be corrected
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub undo: bool,
-    /// Input that is gone, such as records that a topic has deleted, may be left out
-    #[serde(default)]
-    pub accept_gap: bool,
-    /// Records that a checkpoint has kept for a sink, and that its target refuses for good, may be left out
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub skip_refused: bool,
-    /// Records to skip, named as in their errors
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub skip_record: Vec<String>,
-    /// Tables whose watermarks are lowered: `clicks`, or with the new watermark `clicks@2026-03-01T12:00:00Z`
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub reset_watermark: Vec<String>,
-    /// The pipeline may be taken over from another server
-    #[serde(default)]
-    pub take_over: bool,
-    /// A pipeline without a checkpoint may start although its targets have rows that it wrote with another store. They get all rows again
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub write_again: bool,
-    /// Sinks that this start treats as if they had the option `sink.shared`, because their project lists their targets
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub shared_sinks: Vec<String>,
-}
-
 /// A definition to check or preview
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -193,66 +144,6 @@ pub struct Checked {
     pub problems: Vec<Problem>,
     /// The plan, as `highwater show plan` shows it; null if something is wrong
     pub explain: Option<String>,
-}
-
-impl StartOptions {
-    /// The options in their stored form; none if no option is set.
-    ///
-    /// # Errors
-    /// If they contradict each other, or a value cannot be read.
-    pub fn kept(&self) -> Result<Option<FirstStart>> {
-        if *self == StartOptions::default() {
-            return Ok(None);
-        }
-        let StartOptions {
-            from_savepoint,
-            reprocess,
-            allow_dropped_state,
-            from_now,
-            recompute,
-            refill,
-            undo,
-            accept_gap,
-            skip_refused,
-            skip_record,
-            reset_watermark,
-            take_over,
-            write_again,
-            shared_sinks,
-        } = self.clone();
-        Repairs::parse(&skip_record, &reset_watermark)?;
-        if from_savepoint.is_some() && reprocess.is_some() {
-            return Err(Error::invalid("a pipeline can start from a savepoint or read its input again, but not both"));
-        }
-        if recompute && (from_now || reprocess.is_some()) {
-            return Err(Error::invalid("`recompute` cannot be given with `from_now` or `reprocess`"));
-        }
-        if !refill.is_empty() && (from_now || reprocess.is_some()) {
-            return Err(Error::invalid("`refill` cannot be given with `from_now` or `reprocess`"));
-        }
-        if undo && (from_savepoint.is_some() || from_now || reprocess.is_some()) {
-            return Err(Error::invalid("`undo` cannot be given with `from_savepoint`, `from_now` or `reprocess`"));
-        }
-        let reprocess =
-            reprocess.map(|text| text.parse()).transpose().map_err(|reason: String| Error::invalid(reason))?;
-        Ok(Some(FirstStart {
-            key: nonce()?,
-            from_savepoint,
-            reprocess,
-            allow_dropped_state,
-            from_now,
-            recompute,
-            refill,
-            undo,
-            accept_gap,
-            skip_refused,
-            skip_record,
-            reset_watermark,
-            take_over,
-            write_again,
-            shared_sinks,
-        }))
-    }
 }
 
 impl Server {

@@ -87,18 +87,26 @@ pub struct DryRun {
     pub refusal: Option<Problem>,
 }
 
+/// A text for some steps.
+type Notes = BTreeMap<StepId, String>;
+
 impl DryRun {
     /// Describes the `start` that was prepared for `plan`.
     pub fn new(plan: &Plan, start: Start) -> DryRun {
+        if let Some(abandoned) = start.abandoned() {
+            return DryRun::of_reprocess(plan, &start, abandoned);
+        }
         let repairs = Vec::from_iter(start.repairs.iter().flatten().cloned());
         let late_repair = start.repairs.iter().find_map(|repair| repair.clone().err());
         let repair_effects = start.repair_effects.clone();
-        let Start { checkpoint, mut decision, refusal, late_refusal, obstacle, target_warnings, unchecked, .. } = start;
+        let Start { checkpoint, decision, refusal, late_refusal, obstacle, target_warnings, unchecked, .. } = start;
         let name = plan.settings.name.clone();
         let Some(manifest) = &checkpoint else {
             return DryRun { name, repairs, refusal: refusal.as_ref().map(Problem::of), ..DryRun::default() };
         };
-        decision.outdated.extend(target_warnings);
+        let pasts: Notes = decision.pasts.iter().map(|(id, past)| (*id, past.to_string())).collect();
+        let caveats = decision.caveats.iter().map(|(id, caveat)| (*id, caveat.to_string()));
+        let caveats: Notes = caveats.chain(target_warnings).collect();
 
         let matches = &decision.matches;
         let named = |step: &str| format!("step \"{step}\"");
@@ -106,13 +114,12 @@ impl DryRun {
             let matches = matches.iter().filter(|matched| verdicts.contains(&matched.verdict));
             matches.map(|Match { step, .. }| named(step)).collect()
         };
-        let by_name = |texts: &BTreeMap<StepId, String>| {
-            texts.iter().map(|(id, text)| (named(&plan.steps[*id].name), text.clone())).collect()
-        };
+        let by_name =
+            |texts: &Notes| texts.iter().map(|(id, text)| (named(&plan.steps[*id].name), text.clone())).collect();
         let is_listed = |id: &StepId, name: &str| {
             matches.iter().any(|matched| matched.step == name)
                 || decision.pasts.contains_key(id)
-                || decision.outdated.contains_key(id)
+                || caveats.contains_key(id)
         };
         let listed = (0..).zip(plan.captions()).filter(|(id, _)| is_listed(id, &plan.steps[*id].name));
         let captions =
@@ -127,7 +134,7 @@ impl DryRun {
             effects: plan
                 .outputs()
                 .filter_map(|id| {
-                    let effect = effect_on(id, &lineages[&id].rows, plan, manifest, &decision)?;
+                    let effect = effect_on(id, &lineages[&id].rows, plan, manifest, &decision, &caveats)?;
                     Some(with_warning(effect, repair_effects.get(&id)))
                 })
                 .chain(removed_outputs(plan, manifest))
@@ -136,8 +143,8 @@ impl DryRun {
             replaced_views: replaced_views(plan, &decision),
             kept: steps(&[Verdict::Kept]),
             new: steps(&[Verdict::New, Verdict::Changed]),
-            pasts: by_name(&decision.pasts),
-            outdated: by_name(&decision.outdated),
+            pasts: by_name(&pasts),
+            outdated: by_name(&caveats),
             captions: by_name(&captions.collect()),
             stay_wrong: describe_outputs(&decision.stay_wrong),
             keep_records: describe_outputs(&decision.keep_records),
@@ -168,32 +175,50 @@ impl DryRun {
         Ok(sentences)
     }
 
-    /// The effect if all state is rebuilt from the input.
-    pub(crate) fn reprocessed(mut self) -> DryRun {
-        self.dropped.extend_from_slice(&self.kept);
-        self.new.append(&mut self.kept);
-        self.outdated_outputs.clear();
-        for output in self.effects.iter_mut().filter(|output| output.effect != Effect::Removed) {
-            output.effect = Effect::Recomputed;
-            output.notes.clear();
-            output.warning = None;
+    /// Describes a `start` that rebuilds all state from the input, in place of resuming the checkpoint `abandoned`.
+    fn of_reprocess(plan: &Plan, start: &Start, abandoned: &Manifest) -> DryRun {
+        let named = |step: &String| format!("step \"{step}\"");
+        let effect = |id: StepId| {
+            let (name, kind) = output_of(plan, id)?;
+            let warning = start.decision.caveats.get(&id).map(ToString::to_string);
+            let notes = start.decision.pasts.get(&id).map(ToString::to_string).into_iter().chain(warning.clone());
+            Some(OutputEffect { name: name.clone(), kind, effect: Effect::Recomputed, notes: notes.collect(), warning })
+        };
+        DryRun {
+            name: plan.settings.name.clone(),
+            checkpoint: Some(abandoned.epoch),
+            effects: plan.outputs().filter_map(effect).chain(removed_outputs(plan, abandoned)).collect(),
+            new: plan.state_descriptors().keys().map(|id| named(&plan.steps[*id].name)).collect(),
+            dropped: abandoned.steps.iter().map(|state| named(&state.name)).collect(),
+            repairs: start.repairs.iter().flatten().cloned().collect(),
+            refusal: start.refusal.as_ref().map(Problem::of),
+            ..DryRun::default()
         }
-        self.unchecked.clear();
-        DryRun { refusal: None, pasts: BTreeMap::new(), outdated: BTreeMap::new(), ..self }
+    }
+}
+
+/// The name and the kind of step `id`, if that is a view or a sink.
+fn output_of(plan: &Plan, id: StepId) -> Option<(&String, OutputKind)> {
+    match &plan.steps[id].action {
+        Action::View(name) => Some((name, OutputKind::View)),
+        Action::Sink(sink) => Some((&sink.table, OutputKind::Table)),
+        _ => None,
     }
 }
 
 /// The effect of `decision` on step `id`, if that is a view or a sink. `query` is the lineage of its rows.
-fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision: &Decision) -> Option<OutputEffect> {
-    let (name, kind) = match &plan.steps[id].action {
-        Action::View(name) => (name, OutputKind::View),
-        Action::Sink(sink) => (&sink.table, OutputKind::Table),
-        _ => return None,
-    };
+fn effect_on(
+    id: StepId,
+    query: &str,
+    plan: &Plan,
+    manifest: &Manifest,
+    decision: &Decision,
+    caveats: &Notes,
+) -> Option<OutputEffect> {
+    let (name, kind) = output_of(plan, id)?;
     // the last step that is filled names the origins of all earlier ones
     let filled = upstream(&plan.steps, id, |step| &step.inputs).filter(|step| decision.pasts.contains_key(step)).max();
-    let outdated =
-        upstream(&plan.steps, id, |step| &step.inputs).filter(|step| decision.outdated.contains_key(step)).min();
+    let outdated = upstream(&plan.steps, id, |step| &step.inputs).filter(|step| caveats.contains_key(step)).min();
     let stored = manifest.lineages.get(&plan.steps[id].name);
     // each start rebuilds a view from its state, so an edit after the last state needs no backfill
     let is_rebuilt =
@@ -215,11 +240,11 @@ fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision
     };
     let past = filled.map(|filled| match kind {
         OutputKind::Table if filled != id => format!("its state {}", decision.pasts[&filled]),
-        _ => decision.pasts[&filled].clone(),
+        _ => decision.pasts[&filled].to_string(),
     });
     let of_state = outdated.filter(|step| *step != id && effect == Effect::Outdated);
-    let reason = of_state.map(|step| format!("its state {}", decision.outdated[&step]));
-    let mut notes: Vec<String> = past.into_iter().chain(reason).chain(decision.outdated.get(&id).cloned()).collect();
+    let reason = of_state.map(|step| format!("its state {}", caveats[&step]));
+    let mut notes: Vec<String> = past.into_iter().chain(reason).chain(caveats.get(&id).cloned()).collect();
     // a table with a widened column takes a snapshot although no step is filled
     if filled.is_none() {
         let read = plan.sources_of(id);
@@ -227,7 +252,7 @@ fn effect_on(id: StepId, query: &str, plan: &Plan, manifest: &Manifest, decision
         let with_snapshots = tables.filter(|table| decision.snapshots.contains(*table));
         notes.extend(with_snapshots.map(|table| format!("waits for a new snapshot of table \"{table}\"")));
     }
-    let warning = decision.outdated.get(&id).filter(|_| matches!(effect, Effect::New | Effect::Recomputed)).cloned();
+    let warning = caveats.get(&id).filter(|_| matches!(effect, Effect::New | Effect::Recomputed)).cloned();
     Some(OutputEffect { name: name.clone(), kind, effect, notes, warning })
 }
 

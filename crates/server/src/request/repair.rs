@@ -3,8 +3,8 @@
 use super::Change;
 use crate::cluster::record::{FirstStart, Name};
 use crate::cluster::state::find_pipeline;
+use crate::definition::start_options::StartOptions;
 use crate::definition::stored_state::newest_checkpoint;
-use crate::definition::submission::StartOptions;
 use crate::model::audit::Caller;
 use crate::model::view::{Status, Summary};
 use crate::node::Server;

@@ -2,8 +2,9 @@
 
 use crate::cluster::record::{Definition, Name};
 use crate::definition::inspect::Draft;
+use crate::definition::start_options::StartOptions;
 use crate::definition::stored_state::newest_checkpoint;
-use crate::definition::submission::{StartOptions, Submission};
+use crate::definition::submission::Submission;
 use crate::node::{Server, local_path};
 use highwater_core::access::resolve;
 use highwater_core::error::{Error, Result};

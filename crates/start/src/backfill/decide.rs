@@ -4,6 +4,7 @@
 //! find the edits ─ choose what to recompute ─ decide for each step, in the plan's order ─ refuse mixed results ─ find what is lost
 //! ```
 
+mod causes;
 mod columns;
 mod edits;
 mod going_back;
@@ -19,6 +20,7 @@ pub(crate) mod refills;
 mod repeatable;
 mod sinks;
 mod snapshots;
+mod upgrades;
 
 pub(crate) use going_back::GoingBack;
 
@@ -26,10 +28,10 @@ use super::decision::Decision;
 use super::dropped_tables::DroppedTable;
 use super::inexact::find_inexact;
 use super::kept_inputs::kept_inputs;
-use super::refusal::Reason;
 use super::resyncs::{Refills, Resyncs, adjust_matches};
 use super::roles::{KnownKeys, back_to_state, holds_rows, is_append_only};
-use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
+use super::supply::{BackfillOptions, Suppliers, Supplies, Supply, has_results_in_state};
+use super::verdict::{Caveat, Edit, Fill, OldRows, Past, Reason, Recomputable, Refusal, Remedy};
 use crate::captions::describe_steps;
 use crate::changed_sinks::{SinkChange, SinkChanges};
 use crate::comparison::Comparison;
@@ -48,6 +50,8 @@ pub(crate) enum Change {
     /// A user's edit. Its results are computed again, or else it is refused.
     #[default]
     Edit,
+    /// A new release. Results are computed again if that is exact and needs nothing of the user's systems, or else marked as outdated.
+    Upgrade,
     /// An edit or a new release, which the checkpoint does not tell apart. Results are computed again, or else marked as outdated.
     EditOrUpgrade,
     /// The definition is the same, and follows its tables. Results are marked as outdated, since nobody has asked for the cost of more.
@@ -164,14 +168,12 @@ struct Decider<'a> {
     stored_names: BTreeMap<StepId, String>,
     /// The lineages in the checkpoint of the steps that are not new.
     stored: BTreeMap<StepId, StoredLineage>,
-    /// The restored steps and the sinks whose queries have changed since the checkpoint, each with the difference in words.
-    edited: BTreeMap<StepId, String>,
+    /// The restored steps and the sinks whose queries have changed since the checkpoint, each with the difference.
+    edited: BTreeMap<StepId, Edit>,
     /// The steps that need no `--recompute`.
     recomputed_by_default: BTreeSet<StepId>,
     /// The steps that cannot get the rows of a fresh run, each with the reason.
     reasons: BTreeMap<StepId, Reason>,
-    /// The steps for which the start has been refused already.
-    refused: BTreeSet<StepId>,
     /// The unchanged steps over open windows that are computed again, because later steps need their closed windows.
     reopened: BTreeSet<StepId>,
     /// The steps that replay the rows which they have emitted, only with wider or further columns.
@@ -217,20 +219,9 @@ impl<'a> Decider<'a> {
             refills: Refills::default(),
             drops_state: options.drop_state || options.from_now || comparison.matches.iter().any(is_dropped),
             suppliers: Suppliers {
-                plan,
-                captions,
-                manifest,
-                options,
-                context,
                 dropped_tables,
-                resyncs,
-                null_columns: BTreeMap::new(),
-                held: BTreeSet::new(),
-                empty: BTreeSet::new(),
-                kept_by: BTreeMap::new(),
-                needed_since: BTreeMap::new(),
                 with_other_input: comparison.tables_with_other_input().cloned().collect(),
-                known: BTreeMap::new(),
+                ..Suppliers::new(plan, captions, manifest, resyncs, options, context)
             },
             matches,
             lineages: lineages_with(plan, &states),
@@ -242,7 +233,6 @@ impl<'a> Decider<'a> {
             edited: BTreeMap::new(),
             recomputed_by_default: BTreeSet::new(),
             reasons: BTreeMap::new(),
-            refused: BTreeSet::new(),
             reopened: BTreeSet::new(),
             with_same_rows: BTreeSet::new(),
             filled: BTreeSet::new(),
@@ -271,7 +261,7 @@ impl<'a> Decider<'a> {
         self.choose_reopened();
         for (id, step) in plan.steps.iter().enumerate() {
             match &step.action {
-                Action::Sink(sink) if plan.idle_sinks.contains(&sink.table) => self.keep_idle(id, sink),
+                Action::Sink(sink) if plan.idle_sinks.contains(&sink.table) => self.keep_idle(id),
                 Action::Sink(sink) => self.any_sink(id, sink)?,
                 _ if holds_rows(step) => self.state(id)?,
                 _ => {}
@@ -288,6 +278,7 @@ impl<'a> Decider<'a> {
         self.finish_going_back();
         self.finish_sinks();
         self.mark_ends_of_past();
+        self.refuse_intrusive_upgrade();
         self.refuse_mixed_results();
         Ok(())
     }
@@ -352,13 +343,13 @@ impl<'a> Decider<'a> {
                 }
                 Some(_) if !is_orphaned || (loses_other_rows && !self.options.from_now) => {}
                 _ => {
-                    self.fill(id, &supplies, "is computed again");
+                    self.fill(id, &supplies, Fill::Recompute);
                     return Ok(());
                 }
             }
         }
         match self.gains_values(id).then(|| self.past_for_added_values(id)).transpose()? {
-            Some(Ok(supplies)) => self.fill(id, &supplies, "is backfilled"),
+            Some(Ok(supplies)) => self.fill(id, &supplies, Fill::Backfill),
             _ if is_outdated || follows_new_changelog => self.keep_outdated(id, KnownKeys::default(), self.remedy(id)),
             Some(Err(reason)) => self.begin_added_values_now(id, reason),
             None => {}
@@ -375,21 +366,19 @@ impl<'a> Decider<'a> {
     /// Lets step `id` keep its state, although its further aggregates or columns get no past for `reason`.
     fn begin_added_values_now(&mut self, id: StepId, reason: Reason) {
         let differences = &self.matches[&id].differences;
-        let added = differences.added.join(", ");
+        let added = differences.added.clone();
         let holds_results = matches!(self.plan.steps[id].action, Action::Aggregate(_) | Action::CollectionInput(_));
         if !holds_results
             && differences.removed.is_empty()
             && self.outputs_of(id).all(|sink| self.appends_same_rows(sink))
         {
             // These rows were read before the change, like those that their sinks have got without the column.
-            let note = format!("passes on the rows that wait in it with NULL in {added}: {reason}");
-            self.decision.outdated.insert(id, note);
+            self.decision.caveats.insert(id, Caveat::NullInWaitingRows { added, reason });
             return;
         }
 
         let remedy = self.remedy(id);
-        let note = format!("keeps its results, but {added} counts only the rows from now on: {reason}{remedy}");
-        self.decision.outdated.insert(id, note);
+        self.decision.caveats.insert(id, Caveat::LateValues { added, reason: reason.clone(), remedy });
         self.decision.backfill.outdated.insert(id, KnownKeys::default());
         self.decision.backfill.began_late.insert(id);
         self.reasons.insert(id, reason);
@@ -406,8 +395,8 @@ impl<'a> Decider<'a> {
         !self.is_new(output) && is_append_only(self.plan, output, sink)
     }
 
-    /// The end of a warning about the outdated state `id`. It advises `--recompute` unless that is certain to be refused.
-    fn remedy(&self, id: StepId) -> &'static str {
+    /// The remedy for the outdated state `id`: `--recompute`, unless that is certain to be refused.
+    fn remedy(&self, id: StepId) -> Remedy {
         let is_lost = |before: StepId| match &self.plan.steps[before].action {
             Action::Source(source) => !self.suppliers.can_reread(source) && self.suppliers.kept_by.is_empty(),
             _ => false,
@@ -422,9 +411,9 @@ impl<'a> Decider<'a> {
         };
         if outdated.any(|step| back_to_state(self.plan, step).any(is_lost)) || self.outputs_of(id).any(is_uncorrectable)
         {
-            ""
+            Remedy::None
         } else {
-            "; --recompute computes it again"
+            Remedy::RecomputeState
         }
     }
 
@@ -434,15 +423,15 @@ impl<'a> Decider<'a> {
         // a release may have added the step to an unchanged query, whose sink has its earlier rows
         if is_unknown && feeds_old_output {
             if !matches!(self.plan.steps[id].action, Action::Upsert { .. }) {
-                self.decision.pasts.insert(id, format!("begins now: {}", Reason::EarlierRelease));
+                self.decision.pasts.insert(id, Past::Unknown);
                 self.note_incomplete(id);
             }
             return Ok(());
         }
         let supplies = self.suppliers.of_inputs(id)?;
-        self.fill(id, &supplies, "is backfilled");
+        self.fill(id, &supplies, Fill::Backfill);
         self.refuse_lookups_in_new_table(id);
-        let Some(gone @ Gone { reason, is_gap }) = supplies.gone() else { return Ok(()) };
+        let Some(gone) = supplies.gone() else { return Ok(()) };
         let feeds_new_output = self.outputs_of(id).any(|output| self.is_new(output));
         if !feeds_new_output && self.refuses_mixed_results() {
             self.reasons.insert(id, Reason::InputGone(gone.clone()));
@@ -452,19 +441,12 @@ impl<'a> Decider<'a> {
         let is_allowed = self.options.from_now || is_unknown || (self.options.drop_state && !feeds_new_output);
         let is_reported = |before: &StepId| self.decision.incomplete.contains(before);
         if !is_allowed && !supplies.by_step.keys().any(is_reported) {
-            let error =
-                Error::invalid(format!("{} needs the rows that were read so far, but {reason}", self.captions[id]));
-            self.refused.insert(id);
-            self.decision.refusals.push(error.help(match is_gap {
-                _ if self.suppliers.is_held(&supplies) => {
-                    "--recompute fills them in for all queries; --from-now starts it with only the values that state has"
-                }
-                false if self.could_reopen(&supplies) => {
-                    "--recompute computes the closed windows again; --from-now starts it without them"
-                }
-                true => "--accept-gap gives it the rows that are left; --from-now only those that state has",
-                false => "--from-now starts it without them",
-            }));
+            let recomputable = if self.suppliers.is_held(&supplies) {
+                Some(Recomputable::Columns)
+            } else {
+                (!gone.is_gap && self.could_reopen(&supplies)).then_some(Recomputable::ClosedWindows)
+            };
+            self.refuse(id, Refusal::NoPast(gone.clone(), recomputable));
         }
         Ok(())
     }
@@ -473,11 +455,7 @@ impl<'a> Decider<'a> {
     fn note_unknown_queries(&mut self) {
         for (id, sink) in self.plan.sinks() {
             if !self.is_new(id) && self.suppliers.manifest.sinks.iter().all(|saved| saved.table != sink.table) {
-                let note = format!(
-                    "gets no earlier rows if it is new: {}; a table is backfilled if it is added after a run of the unchanged definition",
-                    Reason::EarlierRelease
-                );
-                self.decision.outdated.insert(id, note);
+                self.decision.caveats.insert(id, Caveat::MayBeNew);
             }
         }
         if self.options.recompute {
@@ -497,7 +475,7 @@ impl<'a> Decider<'a> {
         for (id, sink) in plan.sinks() {
             if sink.replaces_by_key() && back_to_state(plan, id).all(is_in_state) {
                 let supplies = self.suppliers.of_inputs(id)?;
-                self.fill(id, &supplies, "is shown");
+                self.fill(id, &supplies, Fill::Show);
             }
         }
         Ok(())
@@ -509,32 +487,26 @@ impl<'a> Decider<'a> {
         let new =
             self.plan.sources().find(|(id, source)| tables.contains(id) && !self.suppliers.has_read(&source.table));
         if let Some((_, source)) = new.filter(|_| self.filled.contains(&id) && !self.options.from_now) {
-            let error = Error::invalid(format!(
-                "the rows that were read so far would be looked up in the new table \"{}\" while it is still empty",
-                source.table
-            ));
-            self.refused.insert(id);
-            self.decision.refusals.push(error.help(
-                "run with --reprocess beginning to compute all results again, or with --from-now to join only new rows",
-            ));
+            self.refuse(id, Refusal::LookupInNewTable(source.table.clone()));
         }
     }
 
-    /// Lets step `id` start empty and take its `supplies`. `what` says what that means for it.
-    fn fill(&mut self, id: StepId, supplies: &Supplies, what: &str) {
+    fn refuse(&mut self, id: StepId, refusal: Refusal) {
+        self.decision.refusals.push(refusal.error(&self.captions[id]));
+        self.decision.refused.entry(id).or_insert(refusal);
+    }
+
+    /// Lets step `id` start empty and take its `supplies`.
+    fn fill(&mut self, id: StepId, supplies: &Supplies, fill: Fill) {
+        let cause = self.why_filled(id);
         self.suppliers.empty.insert(id);
         if supplies.gone().is_some() {
             self.note_incomplete(id);
         }
         let Decision { pasts, lossy, backfill, snapshots, .. } = &mut self.decision;
         let origins = supplies.origins(self.captions);
-        let past = match (supplies.gone(), origins.join(" and ")) {
-            (None, _) if origins.is_empty() => "reads its input from the start".to_owned(),
-            (None, origins) => format!("{what} from {origins}"),
-            (Some(gone), _) if origins.is_empty() => format!("begins now: {}", gone.reason),
-            (Some(gone), origins) => format!("is partly backfilled from {origins}; {}", gone.reason),
-        };
-        pasts.insert(id, past);
+        let missing = supplies.gone().map(|gone| gone.reason.clone());
+        pasts.insert(id, Past::Filled { fill, cause, origins: origins.clone(), missing });
         lossy.extend(supplies.has_loss().then_some(id));
         let given = supplies.by_step.iter().filter(|(_, supply)| !matches!(supply, Supply::Repeated));
         let outdated: Vec<&StepId> =
@@ -580,22 +552,19 @@ impl<'a> Decider<'a> {
         self.decision.backfill.began_late.insert(id);
     }
 
-    fn keep_outdated(&mut self, id: StepId, known: KnownKeys, remedy: &str) {
+    fn keep_outdated(&mut self, id: StepId, known: KnownKeys, remedy: Remedy) {
         let stored = &self.stored[&id];
-        let what = match self.edited.get(&id) {
-            Some(edit) => format!("holds rows of the old query ({edit})"),
-            None if stored.began_late => {
-                self.decision.backfill.began_late.insert(id);
-                "lacks results for the input before it, or one of its columns, was added".to_owned()
-            }
-            None if stored.rows.is_empty() => "holds rows of an older query".to_owned(),
-            None if known.keys => {
-                self.decision.backfill.began_late.insert(id);
-                "has another target, which gets no earlier rows".to_owned()
-            }
-            None => "holds rows of the old query".to_owned(),
+        let rows = match self.edited.get(&id) {
+            Some(edit) => OldRows::Edited(edit.clone()),
+            None if stored.began_late => OldRows::BeganLate,
+            None if stored.rows.is_empty() => OldRows::OlderQuery,
+            None if known.keys => OldRows::OtherTarget,
+            None => OldRows::OldQuery,
         };
-        self.decision.outdated.insert(id, format!("{what}{remedy}"));
+        if matches!(rows, OldRows::BeganLate | OldRows::OtherTarget) {
+            self.decision.backfill.began_late.insert(id);
+        }
+        self.decision.caveats.insert(id, Caveat::OldRows(rows, remedy));
         self.decision.backfill.outdated.insert(id, known);
     }
 

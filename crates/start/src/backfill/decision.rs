@@ -2,17 +2,18 @@
 
 use super::empty_targets::EmptyTarget;
 use super::inexact::InexactOutput;
-use super::roles::Backfill;
+use super::roles::{Backfill, holds_rows};
+use super::verdict::{Caveat, Past, Refusal, Verdict};
 use crate::captions::describe_steps;
 use crate::comparison::Comparison;
-use highwater_checkpoint::decide::{Match, Verdict};
+use highwater_checkpoint::decide::{Match, Verdict as Fit};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::object::SectionKind;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Plan, StepId};
+use highwater_plan::{Action, Plan, StepId};
 use std::collections::{BTreeMap, BTreeSet};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 /// The way in which a plan starts from a checkpoint: what is restored, what is backfilled from where, and what is refused.
 #[derive(Default)]
@@ -21,10 +22,12 @@ pub struct Decision {
     pub matches: Vec<Match>,
     /// Descriptions of the state that is lost.
     pub dropped: Vec<String>,
-    /// The new steps, sinks among them, and those that are computed again; each with the origin of its past, in words.
-    pub pasts: BTreeMap<StepId, String>,
-    /// The steps that go on with other rows than their queries give, each with that in words.
-    pub outdated: BTreeMap<StepId, String>,
+    /// The new steps, sinks among them, and those that are computed again; each with the origin of its past.
+    pub pasts: BTreeMap<StepId, Past>,
+    /// The steps that go on with other rows than their queries give, or may do so.
+    pub caveats: BTreeMap<StepId, Caveat>,
+    /// The steps that keep the plan from starting. Their errors are among the `refusals`.
+    pub(super) refused: BTreeMap<StepId, Refusal>,
     /// The views and sinks that will differ from those of a fresh run.
     pub inexact: Vec<InexactOutput>,
     /// The refusal to lose what is `dropped`, unless the user has allowed that.
@@ -64,6 +67,41 @@ pub struct Decision {
 }
 
 impl Decision {
+    /// What the start does with step `id`.
+    pub fn verdict(&self, id: StepId) -> Verdict<'_> {
+        if let Some(refusal) = self.refused.get(&id) {
+            return Verdict::Refuse(refusal);
+        }
+        match (self.pasts.get(&id), self.caveats.get(&id)) {
+            (Some(past), _) if self.incomplete.contains(&id) => Verdict::FromNow(Some(past)),
+            (Some(past @ (Past::Filled { .. } | Past::Reprocessed)), _) => Verdict::Fill(past),
+            (Some(past @ (Past::SinceSavepoint(..) | Past::Unpublished | Past::FromRestoredCheckpoint)), _) => {
+                Verdict::CatchUp(past)
+            }
+            (_, None | Some(Caveat::Readdressed(_))) => Verdict::Restore,
+            (past, Some(_)) => Verdict::FromNow(past),
+        }
+    }
+
+    /// A line with the verdict of each step of `plan` that has rows, or is refused.
+    pub fn table(&self, plan: &Plan) -> Vec<String> {
+        let line = |(id, caption): (StepId, String)| {
+            let step = &plan.steps[id];
+            let verdict = self.verdict(id);
+            let text = match verdict {
+                Verdict::Refuse(refusal) => refusal.error(&caption).to_string(),
+                Verdict::Restore if !holds_rows(step) && !matches!(step.action, Action::Sink(_)) => return None,
+                _ => {
+                    let past = self.pasts.get(&id).map(ToString::to_string);
+                    let notes = Vec::from_iter(past.into_iter().chain(self.caveats.get(&id).map(ToString::to_string)));
+                    format!("{caption} {}", notes.join("; it "))
+                }
+            };
+            Some(format!("{:8} {}", verdict.name(), text.trim_end()))
+        };
+        describe_steps(plan).into_iter().enumerate().filter_map(line).collect()
+    }
+
     /// Refuses a plan that would lose state, or whose steps cannot get the past that they need.
     pub fn expect_possible(&self) -> Result<()> {
         Error::join(self.refusal_of_losses.iter().chain(&self.refusals).cloned().collect()).map_or(Ok(()), Err)
@@ -107,10 +145,10 @@ impl Decision {
         for Match { step, verdict, .. } in self.matches.iter().filter(|_| is_changed) {
             let planned = plan.steps.iter().position(|planned| planned.name == *step).map(|id| &captions[id]);
             let (effect, of) = match verdict {
-                Verdict::Kept => ("kept", planned),
-                Verdict::New => ("new", planned),
-                Verdict::Changed => ("dropped: the step has changed", planned),
-                Verdict::Dropped => (
+                Fit::Kept => ("kept", planned),
+                Fit::New => ("new", planned),
+                Fit::Changed => ("dropped: the step has changed", planned),
+                Fit::Dropped => (
                     "dropped: the pipeline has no such step any more",
                     manifest.lineages.get(step).map(|stored| &stored.caption).filter(|caption| !caption.is_empty()),
                 ),
@@ -130,7 +168,7 @@ impl Decision {
                  --refill TABLE"
             );
         }
-        for (id, rows) in self.outdated.iter().filter(|_| is_changed) {
+        for (id, rows) in self.caveats.iter().filter(|_| is_changed) {
             warn!(step = plan.steps[*id].name, "{} {rows}", captions[*id]);
         }
         for (id, columns) in self.backfill.null_columns.iter().filter(|_| is_changed) {
@@ -142,6 +180,7 @@ impl Decision {
             );
         }
         self.comparison.report(manifest, plan, &self.dropped);
+        debug!("the verdicts of this start:\n{}", self.table(plan).join("\n"));
     }
 }
 
@@ -159,8 +198,8 @@ pub fn state_names(manifest: &Manifest, matches: &[Match]) -> BTreeMap<String, S
     let states = sections.filter(|section| section.kind == SectionKind::State).map(|section| &section.step);
     let mut taken: BTreeSet<String> = states.chain(manifest.steps.iter().map(|state| &state.name)).cloned().collect();
     let mut names = BTreeMap::new();
-    for Match { step, takes, verdict, .. } in matches.iter().filter(|matched| matched.verdict != Verdict::Dropped) {
-        debug_assert_eq!(takes.is_some(), *verdict == Verdict::Kept);
+    for Match { step, takes, verdict, .. } in matches.iter().filter(|matched| matched.verdict != Fit::Dropped) {
+        debug_assert_eq!(takes.is_some(), *verdict == Fit::Kept);
         let free = || {
             let numbered = (2..).map(|number| format!("{step} #{number}"));
             std::iter::once(step.clone()).chain(numbered).find(|name| !taken.contains(name))

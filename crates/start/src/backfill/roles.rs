@@ -114,6 +114,8 @@ pub struct Backfill {
     pub rewritten_later: BTreeSet<StepId>,
     /// The new database tables that corrected sinks wait for. Their first snapshots count as new ones: no checkpoint has a part of them.
     pub awaited_tables: BTreeSet<String>,
+    /// The sources of a reprocess that corrected sinks wait for. No checkpoint is taken until they have read the rows that they had at the start.
+    pub reprocessed: BTreeSet<StepId>,
     /// The steps whose state gets the columns that it lacks, each with these.
     pub completed_columns: BTreeMap<StepId, Vec<usize>>,
     /// The new steps that read a table whose state lacks some of its columns until they are filled in, each with these.

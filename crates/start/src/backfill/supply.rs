@@ -73,7 +73,7 @@ pub(super) enum Loss {
 
 /// The reason why earlier rows cannot be given again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Gone {
+pub struct Gone {
     pub reason: String,
     /// True if some are left, which `--accept-gap` would give.
     pub is_gap: bool,
@@ -203,7 +203,34 @@ pub(super) struct Suppliers<'a> {
     pub known: BTreeMap<StepId, Supply>,
 }
 
-impl Suppliers<'_> {
+impl<'a> Suppliers<'a> {
+    /// For the steps of `plan` at the checkpoint `manifest`, before anything is known of them.
+    pub(super) fn new(
+        plan: &'a Plan,
+        captions: &'a [String],
+        manifest: &'a Manifest,
+        resyncs: &'a Resyncs,
+        options: BackfillOptions,
+        context: &'a Context,
+    ) -> Self {
+        Suppliers {
+            plan,
+            captions,
+            manifest,
+            options,
+            context,
+            resyncs,
+            dropped_tables: BTreeMap::new(),
+            null_columns: BTreeMap::new(),
+            held: BTreeSet::new(),
+            empty: BTreeSet::new(),
+            kept_by: BTreeMap::new(),
+            needed_since: BTreeMap::new(),
+            with_other_input: BTreeSet::new(),
+            known: BTreeMap::new(),
+        }
+    }
+
     /// The supplies of the inputs of step `id`.
     pub(super) fn of_inputs(&mut self, id: StepId) -> Result<Supplies> {
         let (mut supplies, mut readers) = (BTreeMap::new(), vec![id]);
@@ -456,7 +483,8 @@ impl Suppliers<'_> {
         }
     }
 
-    fn reread(&self, step @ SourceStep { table, source, .. }: &SourceStep) -> Result<Supply> {
+    /// The supply of the source `step` if it is read again from its beginning.
+    pub(super) fn reread(&self, step @ SourceStep { table, source, .. }: &SourceStep) -> Result<Supply> {
         let saved = self.manifest.sources.iter().find(|saved| saved.table == *table);
         let splits = saved.map_or(&[][..], |saved| &saved.splits);
         // splits are numbered from 0, and a checkpoint forgets those that the source no longer has

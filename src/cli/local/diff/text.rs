@@ -30,7 +30,7 @@ fn lines_of(table: &TableDiff) -> Vec<String> {
         (!table.in_old, "new"),
         (!table.in_new, "removed"),
         (table.untested, "its query changes, but there were no rows to compare"),
-        (!table.differs(), "the same"),
+        (!table.differs(), if table.covers_all_input { "the same over all input" } else { "the same in these epochs" }),
     ];
     let verdicts = verdicts.into_iter().filter(|(applies, _)| *applies).map(|(_, words)| words.to_owned());
     let facts: Vec<String> = verdicts.chain(table.changes.iter().cloned()).chain(counts).collect();

@@ -8,7 +8,6 @@
 use super::child_process::Supervised;
 use super::stale_secrets::RefusalTimer;
 use crate::cli::signals::Signals;
-use crate::cli::start_flags::StartFlags;
 use highwater_checkpoint::control::{RequestedRepairs, StopRequest};
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::store::Store;
@@ -18,6 +17,7 @@ use highwater_core::time::{Clock, Epoch};
 use highwater_plan::Plan;
 use highwater_runtime::process::spawn::own_program;
 use highwater_server::child::{ChildEnvironment, ExitReport};
+use highwater_server::definition::start_options::StartOptions;
 use highwater_server::restarts::{End, Next, Restarts, Termination, crash_loop_error, leave_out};
 use rand::RngExt;
 use std::ffi::OsString;
@@ -150,7 +150,7 @@ fn generation(first: bool, environment: &ChildEnvironment, supervised: &Supervis
 /// The arguments of this process, for a child. Only the `first` generation gets the flags of a start: later ones resume from checkpoints
 /// of their own.
 fn arguments(first: bool) -> Vec<OsString> {
-    let mut of_start = StartFlags::names();
+    let mut of_start = StartOptions::flags();
     of_start.push(("--fall-back-to".to_owned(), true));
     let mut kept = Vec::new();
     let mut given = std::env::args_os().skip(1);

@@ -1,10 +1,10 @@
 //! The plan of a project. Its JSON is both the output for programs and the file of a saved plan.
 
-use crate::cli::start_flags::{ALLOW_DROPPED_STATE, FROM_NOW, RECOMPUTE};
 use clap::Args;
 use highwater_core::error::{Error, Result};
 use highwater_server::definition::diff::Diff;
-use highwater_server::definition::submission::{StartOptions, Submission};
+use highwater_server::definition::start_options::StartOptions;
+use highwater_server::definition::submission::Submission;
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::footprint::{Deployed, Footprint};
 use highwater_server::problem::Problem;
@@ -25,7 +25,8 @@ pub struct PlanOptions {
     /// Allow removing or retyping a column that another pipeline reads, or its last writer
     #[arg(long)]
     pub allow_broken_readers: bool,
-    #[arg(long, help = RECOMPUTE, help_heading = "Checkpoints", conflicts_with = "from_now")]
+    /// Compute all outdated results again, also those of queries with lookups or external functions, and replace the rows of a source that reads another input
+    #[arg(long, help_heading = "Checkpoints", conflicts_with = "from_now")]
     pub recompute: bool,
     /// Reprocess all input of the pipelines that read a recomputed append-only view; their sinks keep the rows that they have
     #[arg(long, help_heading = "Checkpoints")]
@@ -33,9 +34,11 @@ pub struct PlanOptions {
     /// Replace the contents of this keyed sink's target by all rows of its query; rows of other writers are deleted. Can be repeated
     #[arg(long, value_name = "PIPELINE.TABLE", help_heading = "Checkpoints", conflicts_with = "from_now")]
     pub refill: Vec<String>,
-    #[arg(long, help = FROM_NOW, help_heading = "Checkpoints")]
+    /// Apply new and changed queries only to the rows to come, and keep the results so far
+    #[arg(long, help_heading = "Checkpoints")]
     pub from_now: bool,
-    #[arg(long, help = ALLOW_DROPPED_STATE, help_heading = "Checkpoints")]
+    /// Allow dropping state that nothing gives again, such as unpublished records or the rows of a table with other types
+    #[arg(long, help_heading = "Checkpoints")]
     pub allow_dropped_state: bool,
     /// Continue even if some input is no longer available, such as records that a topic has deleted
     #[arg(long, help_heading = "Checkpoints")]

@@ -63,7 +63,10 @@ fn decide(world: &mut World, definition: &str) -> Decision {
 }
 
 fn warnings(decision: Decision) -> String {
-    Vec::from_iter(decision.outdated.into_values().chain(decision.inexact.iter().map(ToString::to_string))).join("\n")
+    Vec::from_iter(
+        decision.caveats.values().map(ToString::to_string).chain(decision.inexact.iter().map(ToString::to_string)),
+    )
+    .join("\n")
 }
 
 fn assert_says(said: &str, expected: &str) {

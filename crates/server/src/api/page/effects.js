@@ -49,7 +49,9 @@ const cell = ({ old, now }) =>
     ? html`<${Value} value=${now} />`
     : html`<del><${Value} value=${old} /></del> → <${Value} value=${now} />`;
 
-function TableDiff({ table: { name, in_old, in_new, columns, changes, untested, appear, vanish, change, examples } }) {
+function TableDiff({ table }) {
+  const { name, in_old, in_new, columns, changes, untested, appear, vanish, change, examples } = table;
+  const same = table.covers_all_input ? "the same over all input" : "the same in these epochs";
   const rows = (count, one, many) => count > 0 && `${counted(count, "row")} ${count === 1 ? one : many}`;
   const facts = [
     !in_old && "new",
@@ -63,7 +65,7 @@ function TableDiff({ table: { name, in_old, in_new, columns, changes, untested, 
   const values = (example) => (example.new ?? example.old).map((now, at) => ({ old: example.old?.[at], now }));
   const signs = examples.map((example) => (example.old && example.new ? "~" : example.new ? "+" : "−"));
   return html`
-    <h3>${name} <span class="soft">${facts.join(", ") || "the same"}</span></h3>
+    <h3>${name} <span class="soft">${facts.join(", ") || same}</span></h3>
     ${
       examples.length > 0 &&
       html`<${Grid} label=${`Examples of ${name}`} columns=${columns.map((name) => ({ name }))} rows=${examples.map(values)} signs=${signs} cell=${cell} />`

@@ -90,6 +90,8 @@ struct Table {
     /// True once it has got a row in the epochs that are compared, and a row of the new definition before them.
     has_rows: bool,
     has_new_past: bool,
+    /// True if both definitions give its rows from before the epochs.
+    has_pasts: bool,
     rows: Rows,
 }
 
@@ -139,8 +141,10 @@ impl Comparer {
         examples: usize,
         is_covered: impl Fn(&str) -> bool,
         is_recomputed: impl Fn(&str) -> bool,
+        is_from_start: bool,
     ) -> Vec<TableDiff> {
-        let finish = |table: Table| {
+        let finish = |mut table: Table| {
+            table.diff.covers_all_input = is_from_start || (table.has_pasts && is_recomputed(&table.diff.name));
             let name = &table.diff.name;
             let has_evidence = is_covered(name) && (table.has_rows || (is_recomputed(name) && table.has_new_past));
             table.finish(examples, has_evidence)
@@ -177,6 +181,7 @@ impl Table {
             has_other_query: both.is_some_and(|(old, new)| old.lineage != new.lineage),
             has_rows: false,
             has_new_past: false,
+            has_pasts: present().all(|shape| shape.has_past),
             rows: match key.is_some() && present().all(|shape| shape.replaces) {
                 true => Rows::ByKey(BTreeMap::new()),
                 false => Rows::Counted(BTreeMap::new()),

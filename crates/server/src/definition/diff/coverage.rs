@@ -36,7 +36,7 @@ pub(super) fn covered_outputs(
         let steps = || upstream(&plan.steps, *output, |step| &step.inputs);
         let is_backfilled = recorded.checkpoint.is_some()
             && steps().any(|id| decision.pasts.contains_key(&id))
-            && !steps().any(|id| id != *output && decision.outdated.contains_key(&id));
+            && !steps().any(|id| id != *output && decision.caveats.contains_key(&id));
         is_backfilled || (gets_records(*output) && steps().filter(|id| is_changed[*id]).all(gets_records))
     };
     plan.outputs().filter(is_covered).collect()

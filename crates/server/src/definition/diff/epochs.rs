@@ -1,7 +1,6 @@
 //! Chooses the recorded epochs that a diff replays.
 
-use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
-use highwater_checkpoint::log::Log;
+use highwater_checkpoint::history::{RecordedEpochs, ReplayStart, first_checkpoint};
 use highwater_checkpoint::store::Store;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
@@ -43,7 +42,7 @@ impl Epochs {
         let mut recorded = RecordedEpochs::read(store, from.unwrap_or(preset), until)?;
         if recorded.checkpoint.is_none() && !unrepeatable.is_empty() {
             // only checkpoints have the rows of such tables
-            let first = Log::read(store)?.checkpoints().next().map(|committed| committed.epoch);
+            let first = first_checkpoint(store)?;
             let start =
                 first.filter(|first| *first < recorded.last()).map_or(ReplayStart::Present, ReplayStart::Checkpoint);
             recorded = RecordedEpochs::read(store, start, until)?;

@@ -152,7 +152,7 @@ pub fn compare_with_spool(
     let is_from_start = recorded.checkpoint.is_none();
     let is_covered = |name: &str| outputs.iter().any(|output| output.table == name && covered.contains(&output.step));
     let is_recomputed = |name: &str| is_from_start || outdated.iter().all(|outdated| outdated != name);
-    let tables = comparer.finish(examples, is_covered, is_recomputed);
+    let tables = comparer.finish(examples, is_covered, is_recomputed, is_from_start);
     if !is_from_start {
         notes.extend(sink_notes(&header, &new_tables, &tables));
     }
@@ -236,7 +236,7 @@ fn submission_notes(plan: &Plan, replay: &ChangedReplay) -> Vec<String> {
         notes.push(format!("after a submission, {text}; {help}"));
     }
     for (id, _) in plan.sinks().filter(|(_, sink)| decision.inexact.iter().all(|output| output.name != sink.table)) {
-        notes.extend(decision.outdated.get(&id).map(|text| format!("{} {text}", describe_step(plan, id))));
+        notes.extend(decision.caveats.get(&id).map(|text| format!("{} {text}", describe_step(plan, id))));
     }
     notes
 }

@@ -3,7 +3,7 @@
 use super::Decider;
 use crate::backfill::derived::is_derived;
 use crate::backfill::roles::{back_to_state, holds_rows};
-use highwater_core::error::Error;
+use crate::backfill::verdict::{Caveat, Refusal};
 use highwater_plan::copies::source_of;
 use highwater_plan::{Action, Position, StepId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +20,7 @@ impl Decider<'_> {
             columns.retain(|name| self.plan.steps[id].schema.index_of(name).is_ok());
             // a snapshot has no order either
             if table.source.log().is_some() && columns.remove(Position::field().name()) {
-                let note = "has not recorded the arrival order of its earlier rows, so they count as equally old";
-                self.decision.outdated.insert(id, note.to_owned());
+                self.decision.caveats.insert(id, Caveat::NoArrivalOrder);
             }
             if !columns.is_empty() {
                 self.suppliers.null_columns.insert(id, columns);
@@ -112,19 +111,11 @@ impl Decider<'_> {
     }
 
     pub(super) fn refuse_skipped_changes(&mut self) {
-        for &id in &self.completed {
+        for id in self.completed.clone() {
             if source_of(self.plan, id).is_some_and(|source| self.decision.snapshots.contains(&source.table))
                 && let Some(output) = self.output_missing_changes(id)
             {
-                let error = Error::invalid(format!(
-                    "{} needs a new snapshot for columns that were not read so far, but {} depends on the order or the times of its \
-                     changes, and would miss those since the checkpoint",
-                    self.captions[id], self.captions[output]
-                ));
-                self.refused.insert(id);
-                self.decision.refusals.push(error.help(
-                    "declare the table a second time for the new query; --accept-gap takes the snapshot in their place, and loses them",
-                ));
+                self.refuse(id, Refusal::SkipsChanges(self.captions[output].clone()));
             }
         }
     }

@@ -5,11 +5,10 @@ use crate::backfill::derived::is_derived;
 use crate::backfill::lineages::sink_columns;
 use crate::backfill::roles::{holds_rows, input_states};
 use crate::backfill::ties::may_break_ties_differently;
+use crate::backfill::verdict::Edit;
 use crate::changed_sinks::SinkChange;
 use highwater_plan::copies::source_of;
 use highwater_plan::{Action, SinkStep, StepId, Trace};
-
-const OTHER_ROWS: &str = "a filter, a join or a table upstream has changed";
 
 impl Decider<'_> {
     /// True if step `id` holds other rows than its query gives, because of this edit or an earlier one.
@@ -44,11 +43,11 @@ impl Decider<'_> {
             self.edited.extend(edit.map(|edit| (id, edit)));
             // Lineages do not cover the input that a table names.
             if self.options.recompute && self.with_other_input.contains(&id) {
-                self.edited.entry(id).or_insert_with(|| "a table upstream reads another input".to_owned());
+                self.edited.entry(id).or_insert(Edit::Input);
                 self.stored.entry(id).and_modify(|stored| stored.keys.clear());
             }
             if self.upstream(id).skip(1).any(|before| reordered.contains(&before)) {
-                self.edited.entry(id).or_insert_with(|| "a ranking may break ties differently".to_owned());
+                self.edited.entry(id).or_insert(Edit::Ties);
                 self.stored.entry(id).and_modify(|stored| {
                     stored.keys.clear();
                     // a state in between still has the rows that were emitted
@@ -76,14 +75,14 @@ impl Decider<'_> {
         self.states_with_other_ties().into_iter().filter(|id| kept.contains(id) && is_read(*id)).collect()
     }
 
-    fn edit_of_state(&self, id: StepId) -> Option<String> {
+    fn edit_of_state(&self, id: StepId) -> Option<Edit> {
         let differences = &self.matches[&id].differences;
         if differences.rows {
-            return Some(OTHER_ROWS.to_owned());
+            return Some(Edit::Rows);
         }
         // the columns of a table are filled in one by one
         let is_table = source_of(self.plan, id).is_some();
-        describe_other_columns(&differences.redefined).filter(|_| !is_table)
+        edit_of_columns(&differences.redefined).filter(|_| !is_table)
     }
 
     /// True if sink `id` is the copy of a mirrored table, whose new columns are NULL or come with a snapshot.
@@ -97,18 +96,18 @@ impl Decider<'_> {
     }
 
     /// A sink that only loses a column, or whose table brings a new one by itself as in a mirror, is not edited.
-    fn edit_of_sink(&self, id: StepId, sink: &SinkStep, traces: &[Trace]) -> Option<String> {
+    fn edit_of_sink(&self, id: StepId, sink: &SinkStep, traces: &[Trace]) -> Option<Edit> {
         let stored = &self.stored[&id];
         let is_same_query = stored.is_of_query(&self.lineages[&id].rows);
         if !self.has_sink_columns(id) {
-            return (!is_same_query).then(|| "its query has changed".to_owned());
+            return (!is_same_query).then_some(Edit::Query);
         }
         // only the names of its columns can differ, which is no reason for a warning
         if is_same_query && !(sink.replaces_by_key() && is_derived(self.plan, id)) {
             return None;
         }
         if stored.sink_rows != traces[id].rows() {
-            return Some(OTHER_ROWS.to_owned());
+            return Some(Edit::Rows);
         }
         let follows_table = |lineage: &String| {
             self.is_copy_of_mirror(id, sink)
@@ -125,10 +124,10 @@ impl Decider<'_> {
         };
         let mut columns = sink_columns(&self.plan.steps[id], &traces[id]);
         columns.retain(|name, new| stored.sink_columns.get(name).map_or_else(|| !follows_table(new), |old| old != new));
-        describe_other_columns(&Vec::from_iter(columns.into_keys()))
+        edit_of_columns(&Vec::from_iter(columns.into_keys()))
     }
 }
 
-fn describe_other_columns(columns: &[String]) -> Option<String> {
-    (!columns.is_empty()).then(|| format!("new or changed columns: {}", columns.join(", ")))
+fn edit_of_columns(columns: &[String]) -> Option<Edit> {
+    (!columns.is_empty()).then(|| Edit::Columns(columns.to_vec()))
 }

@@ -13,6 +13,7 @@ use crate::backfill::history::History;
 use crate::backfill::roles::{Correction, KnownKeys, holds_rows, is_append_only};
 use crate::backfill::sink_keys::KeyedSink;
 use crate::backfill::undo::{Undo, step_of_target};
+use crate::backfill::verdict::{AppendedRows, Caveat};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::sink_keys::SinkKeys;
 use highwater_core::error::Result;
@@ -134,22 +135,20 @@ impl<'a> Decider<'a> {
         self.decision.keep_records = unpublished.filter(|id| !self.decision.superseded.contains(id)).collect();
     }
 
-    /// The rows that another query has left in the append-only sink `id` up to the checkpoint `newest`, in words. None if there are none.
-    fn describe_appended_rows(&self, id: StepId, newest: &Manifest, drops_unpublished: bool) -> Option<String> {
+    /// The rows that another query has left in the append-only sink `id` up to the checkpoint `newest`. None if there are none.
+    fn appended_rows(&self, id: StepId, newest: &Manifest, drops_unpublished: bool) -> Option<AppendedRows> {
         let step = &self.plan.steps[id].name;
         // A query over another input has the same digest.
         let has_other_input = newest.lineages.get(step).is_some_and(|stored| stored.has_gap);
         let appended =
             newest.appended.get(step).filter(|rows| has_other_input || rows.query != self.lineages[&id].rows);
         let Some(appended) = appended else {
-            return Some("keeps the rows that the newer version has written".to_owned());
+            return Some(AppendedRows::Uncounted);
         };
         let waiting = newest.waiting.iter().filter(|rows| rows.step == *step && drops_unpublished);
         let rows = appended.rows.saturating_sub(waiting.map(|waiting| waiting.rows).sum());
         let (first, last) = appended.times.filter(|_| rows > 0)?;
-        let unit = if rows == 1 { "row" } else { "rows" };
-        let [first, last] = [first, last].map(|time| format_micros(time - time % 1_000_000));
-        Some(format!("keeps {rows} {unit} that the newer version has written from {first} to {last}"))
+        Some(AppendedRows::Counted(rows, [first, last].map(|time| format_micros(time - time % 1_000_000))))
     }
 
     /// True if the key of sink `id` has a bound of a window, so that it is written only until that window closes.
@@ -184,8 +183,8 @@ impl<'a> Decider<'a> {
         }
     }
 
-    fn leave_inexact(&mut self, id: StepId, warning: &str) {
-        self.decision.outdated.insert(id, warning.to_owned());
+    fn leave_inexact(&mut self, id: StepId, caveat: Caveat) {
+        self.decision.caveats.insert(id, caveat);
         self.decision.backfill.outdated.insert(id, KnownKeys::default());
         self.decision.backfill.needs_refill.insert(id);
         self.decision.stay_wrong.insert(id);

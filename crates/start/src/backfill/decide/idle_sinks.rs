@@ -4,17 +4,16 @@
 //! corrects the sink. That is exact only if the query's rows follow from the rows of tables.
 
 use super::Decider;
-use super::refills::cannot_refill;
 use crate::backfill::roles::KnownKeys;
+use crate::backfill::verdict::Refusal;
 use crate::comparison::{Advice, Loss};
 use highwater_core::error::Error;
 use highwater_plan::{SinkStep, StepId};
 
 impl Decider<'_> {
-    pub(super) fn keep_idle(&mut self, id: StepId, sink: &SinkStep) {
+    pub(super) fn keep_idle(&mut self, id: StepId) {
         if self.is_refilled(id) {
-            let error = cannot_refill(&sink.table, "a migration has broken its query");
-            self.decision.refusals.push(error.help("correct the table or the definition first"));
+            self.refuse(id, Refusal::RefillOfIdleSink);
         }
         if !self.is_new(id) {
             self.decision.backfill.outdated.insert(id, KnownKeys::default());

@@ -3,6 +3,7 @@
 use super::{Decider, GoingBack};
 use crate::backfill::roles::{Correction, KeyRecord, LogRole, back_to_state, holds_rows};
 use crate::backfill::sink_keys::KeyedSink;
+use crate::backfill::verdict::KeyChange;
 use crate::changed_sinks::SinkChange;
 use highwater_checkpoint::sink_keys::{RECENT_KEYS_MAX, RecentKeys, SinkKeys};
 use highwater_plan::copies::keeps_only_keys;
@@ -49,13 +50,13 @@ impl Decider<'_> {
         sink.with_present_columns(stored).or_else(|| is_renamed.then(|| stored.clone()))
     }
 
-    /// Describes how the PRIMARY KEY of sink `id` has changed, if its former keys are of no use for that reason.
-    pub(super) fn describe_key_change(&self, id: StepId) -> Option<String> {
+    /// The change of the PRIMARY KEY of sink `id`, if its former keys are of no use for that reason.
+    pub(super) fn key_change(&self, id: StepId) -> Option<KeyChange> {
         let old = &self.stored_keys(id).filter(|_| self.former_keys(id).is_none())?.columns;
         let sink = KeyedSink::of(self.plan, id).filter(|sink| sink.step.sink.destination_column().is_none())?;
         let new = &sink.describe_columns(0..);
         let [old, new] = [old, new].map(|key| Vec::from_iter(key.iter().map(|column| column.name.as_str())).join(", "));
-        Some(format!("its PRIMARY KEY has changed from ({old}) to ({new})"))
+        Some(KeyChange { old, new })
     }
 
     /// Chooses the state in which the run's checkpoints have the keys of each sink. All other decisions have been made.

@@ -169,7 +169,7 @@ impl Decider<'_> {
 
     /// True if this edit leaves step `id` with rows of its old query.
     fn keeps_old_rows(&self, id: StepId) -> bool {
-        self.decision.outdated.contains_key(&id) && (self.edited.contains_key(&id) || self.filled.contains(&id))
+        self.decision.caveats.contains_key(&id) && (self.edited.contains_key(&id) || self.filled.contains(&id))
     }
 
     /// True if `output` is a sink that keeps rows which its new query would never retract, and that no flag would remove later.

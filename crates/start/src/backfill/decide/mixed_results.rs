@@ -2,8 +2,8 @@
 
 use super::{Change, Decider};
 use crate::backfill::lineages::tables_of;
-use crate::backfill::refusal::{Reason, RefusedOutput};
 use crate::backfill::roles::{back_to_state, emits_by_watermark, holds_rows};
+use crate::backfill::verdict::{Reason, RefillAdvice, Refusal};
 use crate::comparison::{removed_sources, successor_of};
 use highwater_plan::{Action, SourceStep, StepId};
 use std::collections::BTreeSet;
@@ -30,10 +30,9 @@ impl Decider<'_> {
         for output in changed.iter().chain(&unchanged).copied() {
             let Some((cause, reason)) = self.why_not_fresh(output) else { continue };
             if named.insert(cause) || changed.contains(&output) {
-                let sink = self.plan.sinks().find(|(id, _)| *id == output).map(|(_, sink)| sink);
+                let refill = self.plan.sinks().find(|(id, _)| *id == output).map(|(_, sink)| RefillAdvice::of(sink));
                 let loses_results = self.loses_results(output);
-                let refused = RefusedOutput { caption: &self.captions[output], sink, loses_results };
-                self.decision.refusals.push(reason.refusal(&refused));
+                self.refuse(output, Refusal::MixedResults { reason, refill, loses_results });
             }
         }
     }
@@ -41,7 +40,7 @@ impl Decider<'_> {
     /// The reason why `output` will differ from a fresh run because of this start, and the step that is the cause.
     fn why_not_fresh(&self, output: StepId) -> Option<(StepId, Reason)> {
         let steps = BTreeSet::from_iter(self.upstream(output));
-        if !steps.is_disjoint(&self.refused) {
+        if steps.iter().any(|id| self.decision.refused.contains_key(id)) {
             return None;
         }
         let keeps_no_rows = self.keeps_no_rows(output);
@@ -57,7 +56,7 @@ impl Decider<'_> {
         });
         let inexact = steps.iter().find(|id| self.becomes_inexact(**id) && !(keeps_no_rows && **id == output));
         let reason_of = |id: StepId| match self.plan.steps[id].action {
-            Action::Sink(_) => Reason::UnknownRows(self.describe_key_change(id)),
+            Action::Sink(_) => Reason::UnknownRows(self.key_change(id)),
             _ => Reason::OutdatedState,
         };
         known.or_else(|| inexact.map(|id| (*id, reason_of(*id))))
@@ -78,7 +77,7 @@ impl Decider<'_> {
         if self.suppliers.empty.contains(&id) {
             return self.decision.incomplete.contains(&id)
                 || (self.edited.contains_key(&id)
-                    && self.decision.outdated.contains_key(&id)
+                    && self.decision.caveats.contains_key(&id)
                     && self.is_left_outdated(id));
         }
         self.decision.backfill.outdated.contains_key(&id)

@@ -6,9 +6,9 @@
 
 use super::{Decider, GoingBack};
 use crate::backfill::lineages::tables_of;
-use crate::backfill::refusal::Reason;
 use crate::backfill::roles::{PastMark, emits_by_watermark, holds_rows};
 use crate::backfill::undo::step_of_target;
+use crate::backfill::verdict::Reason;
 use highwater_checkpoint::manifest::{Manifest, StepState};
 use highwater_core::time::Watermark;
 use highwater_plan::state::StateDescriptor;

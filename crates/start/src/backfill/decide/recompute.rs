@@ -5,9 +5,9 @@
 
 use super::{Change, Decider};
 use crate::backfill::derived::{depends_on_history, is_derived};
-use crate::backfill::refusal::{Reason, Unrepeatable};
 use crate::backfill::roles::{holds_rows, input_states, retracts};
 use crate::backfill::supply::{Supplies, Supply};
+use crate::backfill::verdict::{Reason, Unrepeatable};
 use highwater_core::error::Result;
 use highwater_plan::copies::source_of;
 use highwater_plan::{Action, StepId};
@@ -127,7 +127,7 @@ impl Decider<'_> {
             && !self.has_new_target(output)
             && !self.keeps_no_rows(output);
         let is_uncorrectable = needs_correction && !self.can_correct(output);
-        Ok(reason.or_else(|| is_uncorrectable.then(|| Reason::UnknownRows(self.describe_key_change(output)))))
+        Ok(reason.or_else(|| is_uncorrectable.then(|| Reason::UnknownRows(self.key_change(output)))))
     }
 
     /// The reason not to compute step `id` from `supplies` unasked. If it `may_differ`, only missing rows count.

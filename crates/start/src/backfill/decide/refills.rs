@@ -2,10 +2,10 @@
 //! mirror fills again (ADR 76).
 
 use super::Decider;
-use crate::backfill::refusal::advise_refill;
 use crate::backfill::roles::Correction;
 use crate::backfill::sink_keys::can_replace_contents;
 use crate::backfill::supply::{Gone, Supplies, Supply};
+use crate::backfill::verdict::{Caveat, Fill, RefillAdvice, Refusal};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_plan::{Action, SinkStep, StepId};
 
@@ -27,7 +27,9 @@ impl Decider<'_> {
         for name in &self.refills.asked {
             let (reason, advice) = match self.plan.sinks().find(|(_, sink)| sink.table == *name) {
                 Some((_, sink)) if sink.replaces_by_key() => continue,
-                Some((_, sink)) => ("it does not replace its rows by a PRIMARY KEY", advise_refill(sink)),
+                Some((_, sink)) => {
+                    ("it does not replace its rows by a PRIMARY KEY", RefillAdvice::of(sink).to_string())
+                }
                 None => match nearest(name, tables()) {
                     Some(near) => ("the pipeline has no such sink", format!("did you mean '{near}'?")),
                     None => ("the pipeline has no such sink", "name a table that an INSERT INTO writes".to_owned()),
@@ -40,26 +42,19 @@ impl Decider<'_> {
     /// Decides for the keyed `sink` of step `id`, which `--refill` names.
     pub(super) fn refill(&mut self, id: StepId, sink: &SinkStep) -> Result<()> {
         let supplies = self.suppliers.of_inputs(id)?;
-        if let Some(Gone { reason, is_gap }) = self.missing_rows(&supplies) {
-            self.refused.insert(id);
-            let error = cannot_refill(&sink.table, &format!("it needs the rows that were read so far, but {reason}"));
-            self.decision.refusals.push(error.help(if is_gap {
-                "without this option the target keeps its rows; --accept-gap refills it from the input that is left, and loses the other rows"
-            } else {
-                "without this option the target keeps its rows"
-            }));
+        if let Some(gone) = self.missing_rows(&supplies) {
+            self.refuse(id, Refusal::RefillLacksRows(gone));
             return Ok(());
         }
 
         if can_replace_contents(sink) {
             self.decision.backfill.corrected.insert(id, Correction::All);
-            self.fill(id, &supplies, "loses all rows in its target, and is written again");
+            self.fill(id, &supplies, Fill::Replace);
             return Ok(());
         }
         let correction = self.correction(id, sink);
         if correction.is_none() {
-            let note = "keeps the keys that its query does not give: they are unknown, and its target cannot be replaced at once";
-            self.decision.outdated.insert(id, note.to_owned());
+            self.decision.caveats.insert(id, Caveat::UnknownKeys);
         }
         self.write_again(id, &supplies, correction);
         Ok(())

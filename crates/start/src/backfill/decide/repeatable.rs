@@ -2,9 +2,9 @@
 
 use super::{Decider, GoingBack};
 use crate::backfill::open_input::reach_of;
-use crate::backfill::refusal::Unrepeatable;
 use crate::backfill::roles::holds_rows;
 use crate::backfill::supply::{Gone, Supplies, Supply};
+use crate::backfill::verdict::Unrepeatable;
 use highwater_core::time::Micros;
 use highwater_plan::copies::source_of;
 use highwater_plan::{Action, PresentEpochs, StepId, is_volatile};

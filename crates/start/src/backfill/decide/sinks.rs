@@ -2,14 +2,15 @@
 
 use super::{Decider, lineages_with};
 use crate::backfill::empty_targets::EmptyTarget;
-use crate::backfill::refusal::{Reason, advise_refill};
 use crate::backfill::roles::{Correction, FormerStates, KnownKeys, back_to_state, holds_rows, input_states};
 use crate::backfill::sink_keys::{KeyedSink, can_delete, can_replace_contents};
 use crate::backfill::supply::{Supplies, has_results_in_state};
+use crate::backfill::verdict::{Caveat, Fill, KeyChange, Past, Reason, RefillAdvice, Refusal, Remedy};
+use crate::backfill::wording::advise_without_backfill;
 use crate::captions::describe_output;
-use crate::changed_sinks::{STOP_FIRST, SinkChange, has_unpublished};
+use crate::changed_sinks::{SinkChange, has_unpublished};
 use highwater_connector::Changes;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::Result;
 use highwater_plan::{Action, Emit, SinkStep, StepId, is_volatile};
 use std::collections::BTreeSet;
 
@@ -24,20 +25,11 @@ impl Decider<'_> {
         let change = self.sink_changes.of(id);
         match change {
             SinkChange::Readdressed => {
-                let remedy = if sink.replaces_by_key() {
-                    format!("pass --refill {}", sink.table)
-                } else {
-                    "rename the table, too".to_owned()
-                };
-                let note = "is at another address, and resumes as after a failover";
-                self.decision.outdated.insert(id, format!("{note}; to fill another system, {remedy}"));
+                let keyed = sink.replaces_by_key().then(|| sink.table.clone());
+                self.decision.caveats.insert(id, Caveat::Readdressed(keyed));
             }
             SinkChange::Moved(former) if !sink.replaces_by_key() => return self.moved_sink(id, sink, former),
-            SinkChange::Renamed(former) => {
-                self.decision
-                    .pasts
-                    .insert(id, format!("is {} renamed: its target has the earlier rows", describe_output(former)));
-            }
+            SinkChange::Renamed(former) => _ = self.decision.pasts.insert(id, Past::InTarget(former.clone())),
             _ => {}
         }
         // events are history: a new snapshot adds its differences to them, and nothing is written again
@@ -47,18 +39,17 @@ impl Decider<'_> {
         let is_outdated = self.is_outdated(id) || matches!(change, SinkChange::Moved(_));
         // rows that were appended are history, whatever the query is now
         if !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating {
-            let note = "has another query or target: it gets the rows to come, and no earlier ones";
-            self.decision.outdated.extend(is_outdated.then(|| (id, note.to_owned())));
+            self.decision.caveats.extend(is_outdated.then_some((id, Caveat::AppendsFromNow)));
             return Ok(());
         }
         if is_outdated || self.follows_new_changelog(id) {
             return self.changed_sink(id, sink, is_outdated);
         }
-        self.describe_key_change(id).map_or(Ok(()), |key_change| self.sink_with_other_key(id, sink, key_change))
+        self.key_change(id).map_or(Ok(()), |key_change| self.sink_with_other_key(id, sink, key_change))
     }
 
     /// Decides for sink `id`, which has the same query but another PRIMARY KEY.
-    fn sink_with_other_key(&mut self, id: StepId, sink: &SinkStep, key_change: String) -> Result<()> {
+    fn sink_with_other_key(&mut self, id: StepId, sink: &SinkStep, key_change: KeyChange) -> Result<()> {
         // A table has each old row under its new key, too. Any other target would keep them under the old keys.
         let reason = if self.refuses_mixed_results() && can_replace_contents(sink) {
             self.reason_not_to_rebuild(id, &[id].into())?
@@ -71,9 +62,7 @@ impl Decider<'_> {
             return Ok(());
         };
 
-        let note =
-            format!("{key_change}, and its rows are not written again; if they have to be, {}", advise_refill(sink));
-        self.decision.outdated.insert(id, note);
+        self.decision.caveats.insert(id, Caveat::OtherKey(key_change, RefillAdvice::of(sink)));
         self.reasons.insert(id, reason);
         Ok(())
     }
@@ -83,7 +72,7 @@ impl Decider<'_> {
         let has_same_keys = sink.replaces_by_key() && self.has_same_keys(id);
         let correction = self.correction(id, sink);
         let is_correctable = has_same_keys || correction.is_some();
-        let key_change = self.describe_key_change(id);
+        let key_change = self.key_change(id);
         if is_outdated && self.recomputes(id) {
             let supplies = self.suppliers.of_inputs(id)?;
             match supplies.gone() {
@@ -92,7 +81,7 @@ impl Decider<'_> {
                     return Ok(());
                 }
                 None if self.has_new_target(id) => {
-                    let advice = format!("the rows of the old query are unknown, so {}", advise_refill(sink));
+                    let advice = format!("the rows of the old query are unknown, so {}", RefillAdvice::of(sink));
                     self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
                     self.write_again(id, &supplies, None);
                     return Ok(());
@@ -130,13 +119,12 @@ impl Decider<'_> {
             self.decision.backfill.needs_refill.insert(id);
         }
         let remedy = match key_change {
-            _ if is_correctable_later => "; --recompute corrects it".to_owned(),
-            _ if is_correctable => "; --recompute corrects it only together with this change".to_owned(),
-            Some(key_change) => format!("; {key_change}, so {}", advise_refill(sink)),
-            None if sink.target.name.is_empty() => String::new(),
-            None => format!("; to correct it, {}", advise_refill(sink)),
+            _ if is_correctable_later => Remedy::RecomputeSink,
+            _ if is_correctable => Remedy::RecomputeNow,
+            None if sink.target.name.is_empty() => Remedy::None,
+            key_change => Remedy::Refill(key_change, RefillAdvice::of(sink)),
         };
-        self.keep_outdated(id, KnownKeys { keys: has_same_keys, keys_of_state }, &remedy);
+        self.keep_outdated(id, KnownKeys { keys: has_same_keys, keys_of_state }, remedy);
         Ok(())
     }
 
@@ -146,13 +134,13 @@ impl Decider<'_> {
     }
 
     pub(super) fn write_again(&mut self, id: StepId, supplies: &Supplies, correction: Option<Correction>) {
-        let what = match correction {
-            Some(_) if self.undo().is_some() => "loses the rows of the newer version, and is written again",
-            Some(_) => "loses the rows of the old query, and is written again",
-            None => "is written again",
+        let fill = match correction {
+            Some(_) if self.undo().is_some() => Fill::RemoveNewerRows,
+            Some(_) => Fill::RemoveOldRows,
+            None => Fill::Rewrite,
         };
         self.decision.backfill.corrected.extend(correction.map(|correction| (id, correction)));
-        self.fill(id, supplies, what);
+        self.fill(id, supplies, fill);
     }
 
     /// True if writing sink `id` again leaves exactly the rows of its new query.
@@ -190,9 +178,7 @@ impl Decider<'_> {
             self.plan.sinks().filter(|(_, sink)| sink.replaces_by_key() && sink.sink.changes() == Changes::Paired)
         {
             if matches!(self.decision.backfill.corrected.get(&id), Some(Correction::Keys(_))) {
-                let warning = "is corrected by key, without the values of its old rows; its readers must declare the PRIMARY KEY, \
-                               or they count rows twice";
-                self.decision.outdated.entry(id).or_insert_with(|| warning.to_owned());
+                self.decision.caveats.entry(id).or_insert(Caveat::CorrectedByKey);
             }
         }
     }
@@ -206,16 +192,13 @@ impl Decider<'_> {
 
     /// Decides for sink `id`, which has no key and wrote the target `former`.
     fn moved_sink(&mut self, id: StepId, sink: &SinkStep, former: &str) -> Result<()> {
-        let SinkStep { table, target, .. } = sink;
         let step = &self.plan.steps[id];
-        let moved = format!("writes '{}' in place of '{former}'", target.name);
+        let target = sink.target.name.clone();
         let is_in_doubt = has_unpublished(self.suppliers.manifest, &step.name);
-        if step.emit == Emit::Updating && (self.recomputes(id) || self.follows_new_changelog(id)) {
+        let has_retractions = step.emit == Emit::Updating;
+        if has_retractions && (self.recomputes(id) || self.follows_new_changelog(id)) {
             if is_in_doubt {
-                let error = Error::invalid(format!(
-                    "table \"{table}\" {moved}, but records for the old target may not be published yet"
-                ));
-                self.decision.refusals.push(error.help(STOP_FIRST));
+                self.refuse(id, Refusal::Unpublished { target, former: former.to_owned() });
             }
             let advice = format!(
                 "empty it first; or if '{former}' was moved there, pass --from-now, which writes only the changes to come"
@@ -223,15 +206,11 @@ impl Decider<'_> {
             self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
             return self.new_step(id);
         }
-        let mut note = format!("{moved}: it gets the rows to come");
-        if is_in_doubt {
-            note.push_str(", and those that the last run may not have published");
-        }
-        if step.emit == Emit::Updating {
-            note.push_str(", also retractions of earlier ones");
+        if has_retractions {
             self.decision.backfill.outdated.insert(id, KnownKeys::default());
         }
-        self.decision.outdated.insert(id, note);
+        let moved = Caveat::Moved { target, former: former.to_owned(), has_unpublished: is_in_doubt, has_retractions };
+        self.decision.caveats.insert(id, moved);
         Ok(())
     }
 
@@ -240,7 +219,7 @@ impl Decider<'_> {
         if is_appended && self.options.from_now {
             // no backfill from operator state either: the target may already have those rows
             let supplies = Supplies::none(id, "it gets only the rows to come");
-            self.fill(id, &supplies, "is backfilled");
+            self.fill(id, &supplies, Fill::Backfill);
             return Ok(());
         }
         self.new_step(id)?;
@@ -255,30 +234,19 @@ impl Decider<'_> {
         }
         let is_corrected = self.decision.backfill.corrected.contains_key(&id);
         if sink.replaces_by_key() && !is_corrected && *self.sink_changes.of(id) == SinkChange::Returned {
-            let note =
-                "has a target that an earlier definition wrote, and rows that were deleted since then stay there";
-            self.decision.outdated.insert(id, format!("{note}; to remove them, {}", advise_refill(sink)));
+            self.decision.caveats.insert(id, Caveat::Returned(RefillAdvice::of(sink)));
         }
         if sink.replaces_by_key() || !self.filled.contains(&id) {
             return Ok(());
         }
-        let remedy =
-            if is_appended { "pass --from-now, which gives it only the rows to come" } else { "name another target" };
         if *self.sink_changes.of(id) == SinkChange::Returned && !sink.always_backfills {
-            let SinkStep { table, target, .. } = sink;
-            let error = format!(
-                "the new table \"{table}\" would get rows twice: an earlier definition has written '{}'",
-                target.name
-            );
-            self.refused.insert(id);
-            self.decision.refusals.push(Error::invalid(error).help(format!(
-                "delete the rows in the target, and give the table the option 'backfill' = 'always' to write them all again; or {remedy}"
-            )));
+            self.refuse(id, Refusal::WrittenBefore { target: sink.target.name.clone(), is_append_only: is_appended });
             return Ok(());
         }
         let advice = format!(
-            "{}empty the target; the table's option 'backfill' = 'always' adds the earlier rows to the existing ones; or {remedy}",
-            self.advice_on_moved_targets(sink)
+            "{}empty the target; the table's option 'backfill' = 'always' adds the earlier rows to the existing ones; or {}",
+            self.advice_on_moved_targets(sink),
+            advise_without_backfill(is_appended)
         );
         self.decision.empty_targets.insert(id, EmptyTarget { sink: sink.clone(), advice });
         Ok(())

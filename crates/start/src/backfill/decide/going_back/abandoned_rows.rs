@@ -5,12 +5,11 @@ use crate::backfill::decide::Decider;
 use crate::backfill::history::History;
 use crate::backfill::roles::{Correction, is_append_only};
 use crate::backfill::undo::step_of_target;
+use crate::backfill::verdict::{Caveat, Past, Repeats};
 use crate::changed_sinks::first_unpublished;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::Result;
 use highwater_plan::{Action, SinkStep, StepId};
-
-const REPEATS_ROWS: &str = "gets the rows since the restored checkpoint a second time";
 
 impl Decider<'_> {
     /// Notes the views and keyed sinks that had other results at the `abandoned` checkpoint, and that no backfill accounts for.
@@ -21,10 +20,7 @@ impl Decider<'_> {
             let has_other_query =
                 abandoned.lineages.get(&step.name).is_some_and(|later| !later.is_of_query(&self.lineages[&id].rows));
             if has_other_query && !keeps_rows {
-                self.decision
-                    .pasts
-                    .entry(id)
-                    .or_insert_with(|| "is computed again from the restored checkpoint".to_owned());
+                self.decision.pasts.entry(id).or_insert(Past::FromRestoredCheckpoint);
             }
         }
     }
@@ -43,11 +39,11 @@ impl Decider<'_> {
         let is_spoilt = !later.is_exact() && self.is_up_to_date(id);
         let has_other_rows = is_spoilt || !later.is_of_query(&self.lineages[&id].rows);
         if is_append_only(plan, id, sink) {
-            if let Some(kept) = self.describe_appended_rows(id, abandoned, true).filter(|_| has_other_rows) {
+            if let Some(kept) = self.appended_rows(id, abandoned, true).filter(|_| has_other_rows) {
                 self.decision.keep_appended_rows.insert(id);
-                self.decision.outdated.insert(id, format!("{kept}, and gets the rows of that time again"));
+                self.decision.caveats.insert(id, Caveat::Appended(Some(kept), Some(Repeats::SinceCheckpoint)));
             } else if !has_other_rows {
-                self.decision.outdated.entry(id).or_insert_with(|| REPEATS_ROWS.to_owned());
+                self.decision.caveats.entry(id).or_insert(Caveat::Appended(None, Some(Repeats::SinceCheckpoint)));
             }
             return Ok(());
         }
@@ -93,7 +89,7 @@ impl Decider<'_> {
         let knows_keys = has_same_keys || other_keys.iter().any(|(at, _)| at.epoch == abandoned.epoch);
         let restores_values = writes_all_rows || (has_earlier_rows && (has_same_keys || self.has_window_in_key(id)));
         if has_other_rows && !(knows_keys && restores_values) {
-            self.decision.outdated.insert(id, "may keep rows that the newer version has written".to_owned());
+            self.decision.caveats.insert(id, Caveat::NewerRows);
             self.decision.stay_wrong.insert(id);
         }
         if !other_keys.is_empty() && !writes_all_rows {

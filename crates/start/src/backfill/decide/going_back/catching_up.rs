@@ -3,6 +3,7 @@
 use crate::backfill::catch_up::Positions;
 use crate::backfill::decide::Decider;
 use crate::backfill::undo::{Rereads, Undo};
+use crate::backfill::verdict::{CatchUp, Past};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::time::Epoch;
 use highwater_plan::StepId;
@@ -17,13 +18,13 @@ pub(in crate::backfill::decide) struct Need<'a> {
 }
 
 impl<'a> Decider<'a> {
-    /// Lets sink `id` take its rows since the savepoint, or since the `later` one, if it can. `what` is the beginning of its note.
+    /// Lets sink `id` take its rows since the savepoint, or since the `later` one, if it can.
     pub(super) fn catch_up_from_savepoint(
         &mut self,
         id: StepId,
         undo: &'a Undo,
         later: Option<(&String, Epoch)>,
-        what: &str,
+        kind: CatchUp,
     ) -> bool {
         let Some(((name, saved), rereads)) = undo.savepoint.as_ref().zip(undo.since_savepoint.get(&id)) else {
             return false;
@@ -31,7 +32,7 @@ impl<'a> Decider<'a> {
         let (name, since) = later.unwrap_or((name, saved.epoch));
         self.needs.insert(id, Need { rereads: Some((saved.epoch, rereads)), since: vec![Some(since)] });
         self.decision.superseded.insert(id);
-        self.decision.pasts.insert(id, format!("{what} savepoint {name}"));
+        self.decision.pasts.insert(id, Past::SinceSavepoint(kind, name.clone()));
         true
     }
 
@@ -46,7 +47,7 @@ impl<'a> Decider<'a> {
             for id in undo.rewound.keys() {
                 let rereads = Some((saved.epoch, &undo.since_savepoint[id]));
                 self.needs.insert(*id, Need { rereads, since: vec![Some(saved.epoch)] });
-                let past = format!("is restored from savepoint {name}, and gets the input since then");
+                let past = Past::SinceSavepoint(CatchUp::State, name.clone());
                 self.decision.pasts.extend(undo.affected.contains(id).then_some((*id, past)));
             }
             self.decision.savepoint = Some(name.clone());

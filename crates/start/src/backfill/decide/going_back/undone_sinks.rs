@@ -3,21 +3,14 @@
 use super::{Need, OtherKeys};
 use crate::backfill::decide::Decider;
 use crate::backfill::lineages::sink_columns;
-use crate::backfill::refusal::advise_refill;
 use crate::backfill::roles::Correction;
 use crate::backfill::supply::{Supplies, Supply};
 use crate::backfill::undo::{Undo, step_of_target};
+use crate::backfill::verdict::{CatchUp, Caveat, Fill, Past, RefillAdvice, Remedy, Repeats};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::Result;
 use highwater_plan::{Emit, SinkStep, StepId};
 use std::collections::{BTreeMap, BTreeSet};
-
-const KEEPS_OTHER_KEYS: &str = "may keep keys that only the newer version has written";
-
-const KEEPS_EARLIER_VALUES: &str = "keeps the newer version's rows for the input before the savepoint, which is gone";
-
-const MAY_LOSE_REPEATED_KEYS: &str = "is corrected only since the savepoint, because the earlier input is gone: \
-                                      an earlier row is deleted if only the newer version has written its key again";
 
 impl<'a> Decider<'a> {
     /// Gives the append-only sink `id` the rows that its target lacks. Returns false if it is left to the rules of any edit.
@@ -36,20 +29,20 @@ impl<'a> Decider<'a> {
         }
 
         let repeats_rows = self.recompute_unpublished_rows(id, sink, undo)?;
-        let kept = self.describe_appended_rows(id, newest, repeats_rows.is_some());
+        let kept = self.appended_rows(id, newest, repeats_rows.is_some());
         self.decision.keep_appended_rows.extend(kept.is_some().then_some(id));
-        let repeated = (repeats_rows == Some(true)).then(|| "may get some rows a second time".to_owned());
-        let warning = Vec::from_iter(kept.into_iter().chain(repeated)).join(", and ");
-        self.decision.outdated.extend((!warning.is_empty()).then_some((id, warning)));
+        let repeats = (repeats_rows == Some(true)).then_some(Repeats::Some);
+        if kept.is_some() || repeats.is_some() {
+            self.decision.caveats.insert(id, Caveat::Appended(kept, repeats));
+        }
         Ok(true)
     }
 
     /// Gives the append-only sink `id` the rows since its removal, which need not have been the first of the changes.
     fn give_missed_rows(&mut self, id: StepId, undo: &'a Undo) -> Result<bool> {
-        const WHAT: &str = "gets the rows that it has missed since";
         let last = undo.later_with_target(self.plan, id).next();
         let later = last.map(|(name, saved, _)| (name, saved.epoch));
-        if !self.catch_up_from_savepoint(id, undo, later, WHAT) {
+        if !self.catch_up_from_savepoint(id, undo, later, CatchUp::RemovedSink) {
             // Its states are not rewound if another sink needs all input. It then leaves out the part that it has had.
             let has_target = |(_, saved): &&(String, Manifest)| step_of_target(saved, self.plan, id).is_some();
             let first = undo.savepoint.as_ref().filter(has_target).map(|(name, saved)| (name, saved.epoch));
@@ -58,12 +51,12 @@ impl<'a> Decider<'a> {
                 return Ok(false);
             }
             self.needs.insert(id, Need { rereads: None, since: vec![Some(since)] });
-            self.decision.pasts.insert(id, format!("{WHAT} savepoint {name}"));
+            self.decision.pasts.insert(id, Past::SinceSavepoint(CatchUp::RemovedSink, name.clone()));
         }
         let edited = last.filter(|(.., stored)| !stored.is_of_query(&self.lineages[&id].rows));
-        if let Some(kept) = edited.and_then(|(_, saved, _)| self.describe_appended_rows(id, saved, false)) {
+        if let Some(kept) = edited.and_then(|(_, saved, _)| self.appended_rows(id, saved, false)) {
             self.decision.keep_appended_rows.insert(id);
-            self.decision.outdated.insert(id, kept);
+            self.decision.caveats.insert(id, Caveat::Appended(Some(kept), None));
         }
         Ok(true)
     }
@@ -78,7 +71,7 @@ impl<'a> Decider<'a> {
         let is_possible =
             supplies.is_complete() && supplies.by_step.values().all(is_computed) && !undo.unrepeatable.contains(&id);
         if is_possible {
-            self.fill(id, &supplies, "is backfilled");
+            self.fill(id, &supplies, Fill::Backfill);
         }
         Ok(is_possible)
     }
@@ -104,8 +97,7 @@ impl<'a> Decider<'a> {
         }
         self.needs.insert(id, Need { rereads, since: of_shards });
         self.decision.superseded.insert(id);
-        let past = "gets the rows that the newer version has not published, as this version computes them";
-        self.decision.pasts.insert(id, past.to_owned());
+        self.decision.pasts.insert(id, Past::Unpublished);
         Ok(Some(repeats_rows))
     }
 
@@ -140,12 +132,12 @@ impl<'a> Decider<'a> {
         } else if can_catch_up {
             let knows_keys = self.write_rows_since_savepoint(id, &supplies, undo, newest, has_earlier_rows);
             if !has_earlier_rows {
-                self.leave_inexact(id, KEEPS_EARLIER_VALUES);
+                self.leave_inexact(id, Caveat::EarlierValues);
                 return Ok(true);
             }
             if !is_exact_since_savepoint {
                 // Keys seldom repeat, and no later command could tell whether they have, so the sink does not count as outdated.
-                self.decision.outdated.insert(id, MAY_LOSE_REPEATED_KEYS.to_owned());
+                self.decision.caveats.insert(id, Caveat::RepeatedKeys);
                 self.decision.stay_wrong.insert(id);
             }
             knows_keys
@@ -157,15 +149,12 @@ impl<'a> Decider<'a> {
             // Its records are those of another target.
             self.decision.superseded.insert(id);
             if was_edited_between {
-                self.leave_inexact(id, KEEPS_OTHER_KEYS);
+                self.leave_inexact(id, Caveat::NewerKeys(Remedy::None));
             }
         } else if !knows_keys {
             // A target that was replaced with another key takes no rows at all until it is replaced again.
-            let remedy = match self.describe_key_change(id) {
-                Some(key_change) => format!("; {key_change}, so {}", advise_refill(sink)),
-                None => String::new(),
-            };
-            self.leave_inexact(id, &format!("{KEEPS_OTHER_KEYS}{remedy}"));
+            let remedy = self.key_change(id).map(|change| Remedy::Refill(Some(change), RefillAdvice::of(sink)));
+            self.leave_inexact(id, Caveat::NewerKeys(remedy.unwrap_or(Remedy::None)));
         }
         Ok(true)
     }
@@ -215,7 +204,7 @@ impl<'a> Decider<'a> {
         newest: &Manifest,
         has_earlier_rows: bool,
     ) -> bool {
-        self.catch_up_from_savepoint(id, undo, None, "is written again since");
+        self.catch_up_from_savepoint(id, undo, None, CatchUp::KeyedSink);
         // The state of open windows has rows that no later input writes again.
         let is_in_state =
             |supply: &Supply| matches!(supply, Supply::State | Supply::StateAndRepeated | Supply::PartOfState(_));
