@@ -7,6 +7,8 @@ use super::archive::{
     assert_same_rows, list, name_of, of_each_release, read, releases, relocate_files, unpack, written_rows,
 };
 use super::program;
+use highwater_checkpoint::store::Store;
+use highwater_checkpoint::worked::VersionDigest;
 use highwater_testkit::{depth, is_soak, rotate};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -126,14 +128,48 @@ fn the_first_stores_with_sorted_runs_open_whole() {
     check_release("runs", &["numbers", "updating", "windows"]);
 }
 
+/// Whether the program succeeds with these `arguments` in `folder`, and its messages.
+fn call(folder: &Path, arguments: &str) -> (bool, String) {
+    let output = Command::new(program()).args(arguments.split(' ')).current_dir(folder).output().unwrap();
+    (output.status.success(), String::from_utf8(output.stderr).unwrap())
+}
+
+const RUN: &str = "run p.sql --no-progress --no-restart --log warn";
+
+/// The store of `pipeline` in `archive`, and a fresh run, both with `new` in place of `old`. The store says that this text has run last, so
+/// that the edit passes for a correction by this release.
+fn with_correction(archive: &str, pipeline: &str, [old, new]: [&str; 2]) -> [tempfile::TempDir; 2] {
+    let folders = [unpack(&releases().join(archive)), tempfile::tempdir().unwrap()];
+    let [upgraded, fresh] = folders.each_ref().map(tempfile::TempDir::path);
+    let text = read(&upgraded.join("p.sql")).replace(old, new);
+    [upgraded, fresh].iter().for_each(|folder| std::fs::write(folder.join("p.sql"), &text).unwrap());
+    assert!(call(fresh, RUN).0);
+    let store = Store::existing(upgraded.join("store").to_str().unwrap(), pipeline).unwrap();
+    VersionDigest::of([text.as_bytes()]).record_worked(&store).unwrap();
+    folders
+}
+
+#[test]
+fn an_upgrade_corrects_the_results_or_waits_for_a_flag() {
+    let edit = ["sum(sensor) AS total FROM readings", "sum(sensor) AS total FROM readings WHERE id > 9"];
+    let [upgraded, fresh] = with_correction("8aa5da4/stores/indexed.tar.gz", "indexed", edit);
+    let (is_ok, said) = call(upgraded.path(), "check p.sql");
+    assert!(is_ok && said.contains("after the upgrade, table \"spreads\"") && !said.contains("ranked"), "{said}");
+    let (is_ok, said) = call(upgraded.path(), RUN);
+    assert!(is_ok, "{said}");
+    assert_same_rows(&written_rows(&upgraded.path().join("out")), &written_rows(&fresh.path().join("out")), &said);
+
+    let [upgraded, _] = with_correction("8aa5da4/unedited.tar.gz", "unedited", ["upper(word) AS", "length(word) AS"]);
+    let (is_ok, said) = call(upgraded.path(), "check p.sql");
+    assert!(!is_ok && said.contains("would stay stopped after the upgrade: this release plans"), "{said}");
+    assert!(!call(upgraded.path(), RUN).0);
+    assert!(call(upgraded.path(), &format!("{RUN} --allow-dropped-state")).0);
+}
+
 #[test]
 fn expressions_that_datafusion_simplifies_differently_are_no_edit() {
     let archive = releases().join("8aa5da4/unedited.tar.gz");
-    let run = |folder: &Path| {
-        let arguments = ["run", "p.sql", "--no-progress", "--no-restart", "--log", "warn"];
-        let output = Command::new(program()).args(arguments).current_dir(folder).output().unwrap();
-        (output.status.success(), String::from_utf8(output.stderr).unwrap())
-    };
+    let run = |folder: &Path| call(folder, RUN);
     let resumed = unpack(&archive);
     assert_eq!(run(resumed.path()), (true, String::new()));
 

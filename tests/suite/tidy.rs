@@ -66,7 +66,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
     // each call site of sqlparser's walks costs seconds of every build
     ("visit(", &["sql/text/walk.rs", "core/fail.rs"]),
-    ("clap::", &["highwater/cli"]),
+    ("clap::", &["highwater/cli", "server/definition/start_options.rs"]),
     ("axum::", &["highwater/cli/local/run/metrics.rs", "server/", "pgwire/lib.rs", "builtin/http/listener.rs"]),
     ("utoipa", &["server/"]),
     ("object_store::", &["checkpoint/store", "connector/aws/signing.rs", "connector/buckets.rs", "files/storage"]),

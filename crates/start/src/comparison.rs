@@ -142,8 +142,9 @@ impl Comparison {
         self.changed_inputs.iter().for_each(|changed| changed.drop_positions(manifest));
     }
 
-    /// Describes the `losses` of operator state together with all others, and returns the error that refuses them.
-    pub(crate) fn describe_losses(&self, mut losses: Vec<Loss>) -> (Vec<String>, Option<Error>) {
+    /// Describes the `losses` of operator state together with all others, and returns the error that refuses them. If the start
+    /// `is_upgrade`, there is no edit to take back.
+    pub(crate) fn describe_losses(&self, mut losses: Vec<Loss>, is_upgrade: bool) -> (Vec<String>, Option<Error>) {
         losses.extend_from_slice(&self.losses);
         let mut dropped = without_repetitions(losses.iter().map(|loss| &loss.what));
         losses.retain(|loss| loss.advice != Advice::Accepted);
@@ -156,6 +157,10 @@ impl Comparison {
             let reasons = without_repetitions(losses.iter().flat_map(|loss| &loss.reasons));
             if !reasons.is_empty() {
                 effect = format!("{effect} ({})", reasons.join("; "));
+            }
+            if is_upgrade && advice == Advice::Allow {
+                return Error::invalid(format!("this release plans the definition differently: {effect}"))
+                    .help("go on with the release that has run it so far, or pass --allow-dropped-state, which loses that state");
             }
             // a type can change in the database alone
             let subject = if advice == Advice::WidenSinks { "a column's type" } else { "the definition" };

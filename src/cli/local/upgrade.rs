@@ -23,9 +23,11 @@ pub(super) fn preview(plan: &Plan) -> Result<Vec<String>> {
     if let Some(refusal) = start.refusal {
         return Err(refusal.within("the pipeline would stay stopped after the upgrade"));
     }
-    let pasts = start.decision.pasts.iter().map(|(id, past)| format!("{} {past}", describe_step(plan, *id)));
-    let outdated = start.decision.inexact.iter().filter(|_| !start.decision.edited.is_empty()).map(ToString::to_string);
-    Ok(pasts.chain(outdated).map(|effect| format!("after the upgrade, {effect}")).collect())
+    let decision = &start.decision;
+    let pasts = decision.pasts.iter().map(|(id, past)| (*id, past.to_string()));
+    let caveats = decision.caveats.iter().filter(|(id, _)| decision.edited.contains(id));
+    let effects = pasts.chain(caveats.map(|(id, caveat)| (*id, caveat.to_string())));
+    Ok(effects.map(|(id, effect)| format!("after the upgrade, {} {effect}", describe_step(plan, id))).collect())
 }
 
 /// None unless another release has run the very same definition, and left something to do.

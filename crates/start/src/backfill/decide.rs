@@ -287,7 +287,7 @@ impl<'a> Decider<'a> {
         let mut losses = self.find_losses(&comparison.matches);
         losses.extend(self.find_losses_of_idle_sinks());
         let allows_losses = self.options.drop_state || (self.undoes_all_states() && comparison.loses_only_state());
-        let (dropped, refusal) = comparison.describe_losses(losses);
+        let (dropped, refusal) = comparison.describe_losses(losses, self.change == Change::Upgrade);
         let refusal =
             refusal.filter(|_| !allows_losses).map(|refusal| self.blame_migration(&dropped).unwrap_or(refusal));
         if !self.options.recompute && !self.options.from_now {

@@ -81,6 +81,7 @@ impl Display for Cause {
             Cause::GoingBack => f.write_str("the start goes back to an earlier version"),
             Cause::Upgrade => f.write_str("this release computes its query differently"),
             Cause::Edit(edit @ Edit::Columns(_)) => write!(f, "it has {edit}"),
+            Cause::Edit(Edit::Rows) => f.write_str("a filter, a grouping, a join or a table upstream has changed"),
             Cause::Edit(edit) => edit.fmt(f),
             Cause::NewTarget => f.write_str("it has another target"),
             Cause::NewKey(change) => change.fmt(f),
