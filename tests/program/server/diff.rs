@@ -104,10 +104,9 @@ fn epochs_after_a_sweep_become_a_test_that_fails_once_the_query_changes() {
     machine.append_text("in.jsonl", &(ORDERS.join("\n") + "\n").repeat(10));
     fs::write(machine.path("shop.sql"), definition(1)).unwrap();
     machine.ask(&["run", "shop.sql"]);
-    machine.ask(&["state", "replay", "shop.sql", "--as-test", "incident.sql"]);
-    assert!(
-        fs::read_to_string(machine.path("incident.sql")).unwrap().contains("It begins without the state of checkpoint")
-    );
+    machine.ask(&["state", "replay", "shop.sql", "--from", "20", "--as-test", "incident.sql"]);
+    let test = fs::read_to_string(machine.path("incident.sql")).unwrap();
+    assert!(test.contains("It begins without the state of checkpoint 20"), "{test}");
     machine.ask(&["test", "incident.sql"]);
     assert_eq!(
         machine.run(&["state", "replay", "shop.sql", "--as-test", "incident.sql"]).0,
@@ -198,7 +197,7 @@ fn rows_that_come_only_from_state_do_not_test_a_change() {
     let untested = |name| diff.contains(&format!("{name}: its query changes, but there were no rows to compare"));
     assert!(code == 1 && ["hours", "mixed", "shown"].into_iter().all(untested), "{diff}{error}");
     assert!(
-        diff.contains("tested: the same in these epochs") && diff.contains("seen: the same over all input"),
+        diff.contains("tested: the same in these epochs") && diff.contains("seen: the same in these epochs"),
         "{diff}"
     );
 }
