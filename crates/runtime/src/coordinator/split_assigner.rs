@@ -90,7 +90,11 @@ impl SplitAssigner {
             let is_compared = local.takes_new_snapshot(&source.table) || local.backfill().reprocessed.contains(&id);
             snapshots.watch(id, sources.logs.number_of(id), is_compared, phases);
             if local.awaits_backlog(id, source) {
-                snapshots.await_backlog(id, local.context.workers);
+                snapshots.await_backlog(
+                    id,
+                    local.context.workers,
+                    local.backfill().awaited_watermarks.get(&id).copied(),
+                );
             }
             if snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
                 let error = Error::invalid("a database cannot be read when 'tick' is a number of rows");

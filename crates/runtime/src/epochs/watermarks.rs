@@ -74,6 +74,12 @@ impl Watermarks {
         self.shares.range((source, 0)..=(source, u32::MAX)).filter_map(|(_, report)| report.as_ref())
     }
 
+    /// True if `source` is idle, and the watermark has risen as far as its rows take it.
+    pub(crate) fn rests(&self, source: u32) -> bool {
+        let shares = self.shares.range((source, 0)..=(source, u32::MAX)).map(|(_, report)| report.as_ref());
+        matches!(source_mark(&Vec::from_iter(shares)), SourceMark::Idle(mark) if self.current() >= mark)
+    }
+
     /// The processing time of the last complete epoch: the wall time at which it began.
     pub fn processing_time(&self) -> Micros {
         self.reports().map(|report| report.wall).max().unwrap_or(Micros::MIN)

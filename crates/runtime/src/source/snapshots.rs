@@ -6,6 +6,7 @@
 //!
 //! The backlog of a source that is [reprocessed](highwater_start::backfill::roles::Backfill::reprocessed) delays checkpoints in the same way.
 
+use crate::epochs::watermarks::Watermarks;
 use highwater_checkpoint::log::Binding;
 use highwater_connector::Phase;
 use highwater_core::time::{Report, Watermark};
@@ -23,6 +24,8 @@ pub struct Snapshots {
     by_source: RefCell<BTreeMap<u32, Snapshot>>,
     /// The reprocessed sources, each with a worker that still has rows from before the start.
     backlogs: RefCell<BTreeSet<(u32, u32)>>,
+    /// The reprocessed sources whose watermarks are behind the former ones.
+    behind: RefCell<BTreeMap<u32, (Watermarks, Watermark)>>,
     warned: Cell<bool>,
 }
 
@@ -56,9 +59,17 @@ impl Snapshots {
         }
     }
 
-    /// Delays checkpoints until all `workers` have read the rows that `source` has now.
-    pub fn await_backlog(&self, source: StepId, workers: usize) {
-        self.backlogs.borrow_mut().extend((0..workers as u32).map(|worker| (source as u32, worker)));
+    /// Delays checkpoints until all `workers` have read the rows that `source` has now, and its watermark is at the `former` one or it is idle.
+    pub fn await_backlog(&self, source: StepId, workers: usize, former: Option<Watermark>) {
+        let source = source as u32;
+        self.backlogs.borrow_mut().extend((0..workers as u32).map(|worker| (source, worker)));
+        self.behind
+            .borrow_mut()
+            .extend(former.map(|former| (source, (Watermarks::new(&[source], workers, 0), former))));
+    }
+
+    fn is_reprocessing(&self) -> bool {
+        !self.backlogs.borrow().is_empty() || !self.behind.borrow().is_empty()
     }
 
     /// Notes the watermarks and the ends of splits.
@@ -66,6 +77,9 @@ impl Snapshots {
         if !report.loading || report.ended {
             self.backlogs.borrow_mut().remove(&(report.source, report.worker));
         }
+        self.behind.borrow_mut().retain(|source, (marks, former)| {
+            *source != report.source || (marks.complete([report.clone()]) < *former && !marks.rests(*source))
+        });
         let mut by_source = self.by_source.borrow_mut();
         let Some(snapshot) = by_source.get_mut(&report.source) else { return };
         snapshot.watermark = snapshot.watermark.max(report.reached);
@@ -92,7 +106,7 @@ impl Snapshots {
 
     /// True while no checkpoint may be taken.
     pub fn delay_checkpoint(&self) -> bool {
-        !self.backlogs.borrow().is_empty() || self.by_source.borrow().values().any(|snapshot| !snapshot.is_resumable)
+        self.is_reprocessing() || self.by_source.borrow().values().any(|snapshot| !snapshot.is_resumable)
     }
 
     /// True until the splits that follow the snapshot of `source` may be read.
@@ -105,7 +119,7 @@ impl Snapshots {
         if !drain && !self.delay_checkpoint() {
             return false;
         }
-        if !self.backlogs.borrow().is_empty() {
+        if self.is_reprocessing() {
             if !self.warned.replace(true) {
                 warn!(
                     "the pipeline stops once its input has been reprocessed; if it is killed, it keeps its former state"

@@ -6,7 +6,7 @@
 use super::decision::Decision;
 use super::history::History;
 use super::resyncs::Resyncs;
-use super::roles::Correction;
+use super::roles::{Correction, emits_by_watermark};
 use super::sink_keys::KeyedSink;
 use super::supply::{BackfillOptions, Suppliers, Supply};
 use super::verdict::{Caveat, Past};
@@ -16,7 +16,7 @@ use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::{Context, Gives};
 use highwater_core::error::Result;
 use highwater_core::time::{Rewind, Watermark};
-use highwater_plan::{Plan, SourceStep, StepId, Tick};
+use highwater_plan::{Plan, SourceStep, StepId, Tick, upstream};
 use std::collections::BTreeSet;
 
 /// The decision for `plan`, which reads its input from `rewind` on in place of resuming the checkpoint `abandoned`.
@@ -50,20 +50,38 @@ pub(crate) fn decide_reprocess(
             |table: &String| plan.sources().any(|(id, step)| sources.contains(&id) && step.identity() == table);
         let reads_all = sources.is_subset(&whole)
             && abandoned.lineages.get(former).is_some_and(|old| !old.has_gap && old.sources.iter().all(is_read));
+        let marks = former_watermarks(abandoned, plan, sink.id);
         let keys = abandoned.keys_of(former).and_then(|stored| sink.with_present_columns(stored));
         // Damaged state may be the very reason for reprocessing.
-        if let (true, Some(keys), Some(history)) = (reads_all, keys, history)
+        if let (true, Some(marks), Some(keys), Some(history)) = (reads_all, marks, keys, history)
             && history.is_intact(abandoned, &keys.state)?
         {
             decision.pasts.insert(sink.id, Past::Reprocessed);
             decision.backfill.corrected.insert(sink.id, Correction::Keys(keys));
             decision.backfill.reprocessed.extend(sources);
+            decision.backfill.awaited_watermarks.extend(marks);
         } else {
             decision.caveats.insert(sink.id, Caveat::KeysOutlastReprocess);
         }
     }
     decision.backfill.former = decision.backfill.reads_former_output().then(|| abandoned.clone());
     Ok(decision)
+}
+
+/// The watermarks that the sources of `sink` had in `abandoned`, where its rows wait for them: until then a closed window looks like a key
+/// that is gone. Returns `None` if the wait might never end, because a source does not become idle.
+fn former_watermarks(abandoned: &Manifest, plan: &Plan, sink: StepId) -> Option<Vec<(StepId, Watermark)>> {
+    let waiting = upstream(&plan.steps, sink, |step| &step.inputs).filter(|id| emits_by_watermark(&plan.steps[*id]));
+    let awaited = BTreeSet::from_iter(waiting.flat_map(|id| plan.event_time_sources(id)));
+    let sources =
+        plan.sources().filter(|(id, step)| awaited.contains(id) && step.time.is_some() && !step.source.bounded());
+    let former = |step: &SourceStep| {
+        let saved = abandoned.sources.iter().find(|saved| saved.table == step.table)?;
+        let open = || saved.splits.iter().filter(|split| split.watermark != Watermark::END);
+        let least_active = open().filter(|split| !split.idle).map(|split| split.watermark).min();
+        Some(least_active.unwrap_or_else(|| open().map(|split| split.watermark).fold(saved.reached, Watermark::max)))
+    };
+    sources.map(|(id, step)| step.idle_timeout.map(|_| (id, former(step).unwrap_or_default()))).collect()
 }
 
 /// True if source step `id` gives all rows again that it has given so far, or a snapshot of them, and if the run can tell when it has.

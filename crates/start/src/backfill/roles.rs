@@ -116,6 +116,8 @@ pub struct Backfill {
     pub awaited_tables: BTreeSet<String>,
     /// The sources of a reprocess that corrected sinks wait for. No checkpoint is taken until they have read the rows that they had at the start.
     pub reprocessed: BTreeSet<StepId>,
+    /// The former watermark of each of these sources whose windows or other results wait for it. Checkpoints also wait until it is reached again.
+    pub awaited_watermarks: BTreeMap<StepId, Watermark>,
     /// The steps whose state gets the columns that it lacks, each with these.
     pub completed_columns: BTreeMap<StepId, Vec<usize>>,
     /// The new steps that read a table whose state lacks some of its columns until they are filled in, each with these.

@@ -51,6 +51,36 @@ fn a_reprocess_deletes_no_key_that_comes_back() {
 }
 
 #[test]
+fn a_reprocess_waits_for_the_windows_that_had_closed() {
+    let mut world = World::new();
+    let folder = world.folder.path().join("timed");
+    fs::create_dir(&folder).unwrap();
+    // The file that is behind holds the watermark back until it is idle.
+    fs::write(folder.join("ahead.csv"), "1\n11\n21\n31\n").unwrap();
+    fs::write(folder.join("behind.csv"), "2\n").unwrap();
+    world.settings = "SET 'idle_timeout' = '500 ms';".into();
+    let statements = format!(
+        "CREATE TABLE seconds (n BIGINT NOT NULL, ts AS to_timestamp_seconds(n), WATERMARK FOR ts AS ts)
+         WITH ('connector' = 'file', 'path' = '{}/*', 'format' = 'csv', 'scan.follow' = 'true', 'scan.follow.appends' = 'true'); {}",
+        folder.display(),
+        keyed(
+            "t",
+            "SELECT CAST(extract(epoch FROM window_start) AS BIGINT), count(*)
+                    FROM tumble(seconds, ts, INTERVAL '10' SECOND) GROUP BY window_start"
+        )
+    );
+    let run = world.start(&statements, StartOptions::default());
+    run.wait_until("three windows", || world.tables["t"].rows().len() == 3);
+    run.stop();
+
+    let run = world.start(&statements, with(|options| options.from = StartFrom::Input(Rewind::Beginning)));
+    wait_for_rows(&run, "source seconds", 5);
+    run.stop();
+    assert_eq!(world.tables["t"].rows(), ["0 2", "10 1", "20 1"]);
+    assert!(world.tables["t"].deletions.lock().unwrap().is_empty());
+}
+
+#[test]
 fn a_reprocess_of_a_part_deletes_no_key() {
     for (rewind, is_replaced) in [(Rewind::Since(1), false), (Rewind::Beginning, true)] {
         let mut world = World::new();
