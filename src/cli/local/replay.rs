@@ -11,6 +11,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use clap::{Args, ValueEnum};
 use highwater_builtin::print::{FORMAT, PrintSink};
 use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
+use highwater_checkpoint::log::SourceBinding;
 use highwater_checkpoint::store::Store;
 use highwater_checkpoint::unnamed::name_from_file;
 use highwater_connector::{self as connector, Context, Options, Shard, Sink, SinkInput};
@@ -113,6 +114,7 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
         printers.insert(*table, Printer::new(&tables[*table], selected_tables.len() > 1, format, &context)?);
     }
     let recorded = RecordedEpochs::read(&store, arguments.from.unwrap_or_default(), last)?;
+    refuse_rows_of_databases(&plan, &recorded)?;
     let (first, last) = (recorded.first(), recorded.last());
     let mut replaying = replay::start(plan, &store, recorded, arguments.workers.into(), None, clock)?;
     let mut found = None;
@@ -185,6 +187,19 @@ pub(super) fn refuse_embedded_broker(plan: &Plan) -> Result<()> {
         .help("only a pipeline that reads an external broker can be replayed"))
 }
 
+/// Refuses epochs with rows of a database. Its log gives them once, and a new snapshot would show rows that the run never had.
+fn refuse_rows_of_databases(plan: &Plan, recorded: &RecordedEpochs) -> Result<()> {
+    for (_, step) in plan.sources().filter(|(_, step)| step.source.log().is_some()) {
+        let has_rows = |bound: &SourceBinding| bound.source == step.table && bound.splits.iter().any(|it| it.rows > 0);
+        if let Some(binding) = recorded.bindings.iter().rfind(|binding| binding.sources.iter().any(has_rows)) {
+            return Err(Error::invalid(format!("the database no longer has the rows of epoch {}", binding.epoch))
+                .within(format!("table \"{}\"", step.table))
+                .help("give --from a later checkpoint, or compare queries with `highwater show diff`"));
+        }
+    }
+    Ok(())
+}
+
 /// Writes the chosen epochs of `plan` to `file` as a test, and runs that.
 fn write_test(
     arguments: &Arguments,
@@ -197,6 +212,7 @@ fn write_test(
         |_| Error::invalid("with --as-test, --until is an epoch").help("a replay with the condition says which");
     let until = arguments.until.as_deref().map(str::parse).transpose().map_err(not_an_epoch)?;
     let recorded = RecordedEpochs::read(store, arguments.from.unwrap_or_default(), until)?;
+    refuse_rows_of_databases(&plan, &recorded)?;
     let (first, last, records) = (recorded.first(), recorded.last(), recorded.records());
     if records > as_test::RECORDS_MAX {
         let error =
