@@ -9,7 +9,7 @@ mod narrow;
 use crate::replanning::Planner;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_plan::{Action, Choices, Plan, Revision, Rules, StepId, is_comparable_fingerprint};
+use highwater_plan::{Action, Choices, Fallback, Plan, Revision, Rules, StepId, is_comparable_fingerprint};
 use highwater_sql::table_of_source;
 use highwater_start::fit::{Fit, Misfit};
 use narrow::shapes;
@@ -231,6 +231,17 @@ pub(crate) fn follow_edits(
 
 /// `plan` with a warning that names its queries with an old revision.
 pub(crate) fn with_warning(mut plan: Plan) -> Plan {
+    let tied = Vec::from_iter(plan.choices.ties_by_value().map(|name| format!("'{name}'"))).join(", ");
+    let kept = match plan.choices.has_fallback(&Fallback::FormerValues) {
+        true => Some("casts, decimals and ties keep the results".to_owned()),
+        false => (!tied.is_empty()).then(|| format!("ties in {tied} keep the order")),
+    };
+    plan.warnings.extend(kept.map(|kept| {
+        format!(
+            "{kept} of an earlier release, because the state and the rows so far depend on that. To get the corrections, run with \
+             --recompute, and give each changelog without a key a new name and target"
+        )
+    }));
     let rules = plan.choices.oldest();
     if rules.revision == Revision::Third {
         return plan;

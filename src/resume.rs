@@ -11,12 +11,13 @@ use highwater_checkpoint::schemas::read_refusals;
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_plan::mirrors::digest_of;
-use highwater_plan::{Choices, Connectors, Plan, Rules};
+use highwater_plan::{Choices, Connectors, Fallback, Plan, Rules};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{Text, graph, table_of_source};
 use highwater_start::fit::Fit;
 use highwater_start::renamed_sources::first_names;
 use std::cell::OnceCell;
+use std::sync::Arc;
 
 /// What a plan is for. This decides whether planning waits for the checkpoint store.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -175,10 +176,13 @@ fn resume(planner: &Planner, checkpoint: &Manifest, is_unedited: bool) -> Result
                 if is_unedited
                     && legacy::is_of_earlier_release(checkpoint)
                     && plan.mirrors.is_empty()
-                    && checkpoint.has_structure_of(&plan) =>
+                    && let Ok(former) = planner.plan(&Choices { has_former_values: true, ..choices.clone() })
+                    && checkpoint.has_structure_of(&former) =>
             {
+                // If this release corrects some results, the start compares the plan with the former one, as after an edit.
+                let original = (former.fingerprint() != plan.fingerprint()).then(|| Arc::new(former));
                 let earlier_fingerprint = Some(checkpoint.fingerprint.clone());
-                return Ok(legacy::with_warning(Plan { earlier_fingerprint, ..plan }));
+                return Ok(legacy::with_warning(Plan { original, earlier_fingerprint, ..plan }));
             }
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
             mut edited => {
@@ -195,13 +199,18 @@ fn resume(planner: &Planner, checkpoint: &Manifest, is_unedited: bool) -> Result
     legacy::without_needless_rules(planner, checkpoint, plan).map(legacy::with_warning)
 }
 
-/// Gives the current rules to the queries of `plan` that have [`Rules::OF_0_3`], and orders joins of keyed tables anew. Other joins keep
-/// their orders, because their input may be gone, and the start would then be refused for a query that nobody has edited.
+/// Gives the current rules to the queries of `plan` that have [`Rules::OF_0_3`] or the values of 0.5.0, and orders joins of keyed
+/// tables anew. Other joins keep their orders, because their input may be gone, and the start would then be refused for a query that
+/// nobody has edited.
 fn replan_for_recomputing(planner: &Planner, plan: Plan) -> Result<Plan> {
     let has_rows_in_state =
         |table: &str| plan.sources().any(|(_, step)| step.table == table && step.source.gives().newest(&step.key));
     let mut choices =
         if plan.choices.oldest() == Rules::OF_0_3 { plan.choices.with_current_rules() } else { plan.choices.clone() };
+    choices
+        .fallbacks
+        .iter_mut()
+        .for_each(|all| all.retain(|it| !matches!(it, Fallback::TiesByValue(_) | Fallback::FormerValues)));
     choices
         .join_orders
         .retain(|order| !order.inputs.iter().flat_map(|tables| tables.split(' ')).all(has_rows_in_state));

@@ -246,7 +246,7 @@ def test_a_deletion_without_a_key_finds_an_equal_row_in_another_form():
         pipeline.feed("t", [{"x": x, "tags": [[("a", nan), ("b", -0.0)]]} for x in (-0.0, 0.0, -0.0, -nan)])
         pipeline.delete("t", [{"x": 0.0, "tags": [[("a", nan), ("b", -0.0)]]}])
         pipeline.delete("t", [{"x": x, "tags": [[("b", 0.0), ("a", -nan)]]} for x in (0.0, nan)])
-        assert values(pipeline.query("SELECT * FROM texts")) == [("-0.0", ["a", "b"])]
+        assert values(pipeline.query("SELECT * FROM texts")) == [("-0", ["a", "b"])]
 
 
 def test_dictionaries_are_a_map_where_the_query_declares_one():

@@ -7,7 +7,7 @@ use crate::replanning::Planner;
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_plan::state::Kind;
-use highwater_plan::{Choices, Fallback};
+use highwater_plan::{Choices, Emit, Fallback};
 use highwater_start::fit::{Fit, Misfit};
 use std::collections::BTreeSet;
 
@@ -19,6 +19,10 @@ struct Accepted {
     changed_outputs: usize,
     misfit: Misfit,
     fallbacks: Fallbacks,
+    /// The steps of the sinks and views that have the checkpoint's queries.
+    unchanged: BTreeSet<String>,
+    /// The number of its changelogs without a key that have another query. They would retract rows that were never written.
+    changed_changelogs: usize,
 }
 
 struct Search<'a> {
@@ -41,7 +45,7 @@ pub(crate) fn with_fallbacks(planner: &Planner, checkpoint: &Manifest, stored: &
 }
 
 fn is_of_query(fallback: &Fallback) -> bool {
-    matches!(fallback, Fallback::ComparesOnArrival(_) | Fallback::ClosedWindows(_))
+    !matches!(fallback, Fallback::LossyType(..) | Fallback::AllLossyTypes)
 }
 
 impl Search<'_> {
@@ -58,11 +62,26 @@ impl Search<'_> {
             guesses.extend(guesses.first().map(|queries| queries | &types));
             guesses.push(types);
         }
+        let ties = self.ties_by_value(plain.as_ref());
         let mut found = Vec::from_iter(plain);
-        for guess in guesses {
-            found.extend(self.narrow(guess, |_| true)?);
+        for guess in guesses.into_iter().chain([Fallbacks::new()]) {
+            found.extend(self.narrow(&guess | &ties, |_| true)?);
         }
-        Ok(found.into_iter().min())
+        let Some(best) = found.into_iter().min() else { return Ok(None) };
+        let harm = |found: &Accepted| (found.misfit.dropped_states, found.changed_changelogs);
+        if harm(&best) == (0, 0) {
+            return Ok(Some(best));
+        }
+        let others = best.fallbacks.iter().filter(|it| !matches!(it, Fallback::TiesByValue(_))).cloned();
+        let former = self.attempt(others.chain([Fallback::FormerValues]).collect())?;
+        Ok(former.filter(|former| harm(former) < harm(&best)).or(Some(best)))
+    }
+
+    /// A fallback for each sink and view of the checkpoint, besides those that the `plain` plan continues.
+    fn ties_by_value(&self, plain: Option<&Accepted>) -> Fallbacks {
+        let steps = self.checkpoint.lineages.keys().filter(|step| plain.is_none_or(|it| !it.unchanged.contains(*step)));
+        let names = steps.filter_map(|step| step.strip_prefix("sink ").or_else(|| step.strip_prefix("view ")));
+        names.map(|name| Fallback::TiesByValue(name.to_owned())).collect()
     }
 
     /// A fallback for each sink of the checkpoint, and for each of its views that reads no temporal filter.
@@ -85,8 +104,8 @@ impl Search<'_> {
             fewer.remove(&fallback);
             let Some(other) = self.attempt(fewer)? else { continue };
             // An edited query gets the current meaning, even if its state fits the old one better.
-            if other.changed_outputs <= best.changed_outputs && (is_of_query(&fallback) || other.misfit <= best.misfit)
-            {
+            let is_meaning = matches!(fallback, Fallback::ComparesOnArrival(_) | Fallback::ClosedWindows(_));
+            if other.changed_outputs <= best.changed_outputs && (is_meaning || other.misfit <= best.misfit) {
                 best = other;
             }
         }
@@ -102,6 +121,11 @@ impl Search<'_> {
         };
         let Fit { misfit, unchanged, .. } = Fit::new(&plan, self.checkpoint);
         let changed_outputs = plan.outputs().count() - unchanged.len();
-        Ok(Some(Accepted { changed_outputs, misfit, fallbacks: plan.choices.fallbacks.unwrap_or_default() }))
+        let changelogs =
+            plan.sinks().filter(|(id, sink)| plan.steps[*id].emit == Emit::Updating && !sink.replaces_by_key());
+        let is_changed = |name: &&String| self.checkpoint.lineages.contains_key(*name) && !unchanged.contains(*name);
+        let changed_changelogs = changelogs.map(|(id, _)| &plan.steps[id].name).filter(is_changed).count();
+        let fallbacks = plan.choices.fallbacks.unwrap_or_default();
+        Ok(Some(Accepted { changed_outputs, misfit, fallbacks, unchanged, changed_changelogs }))
     }
 }

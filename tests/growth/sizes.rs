@@ -11,7 +11,7 @@ const EXPRESSIONS: [&str; 11] = [
     "filter(a, x -> x = ANY(b))",
     "reduce(a, 0, (total, x) -> total + b[x] + cardinality(b))",
     "transform(a, x -> element_at(m, x))",
-    "transform(a, x -> v[x])",
+    "transform(a, x -> v -> x)",
     "(SELECT sum(x / cardinality(a)) FROM UNNEST(a) AS u (x))",
     "(SELECT sum(x * b[i]) FROM UNNEST(a) WITH ORDINALITY AS u (x, i))",
     "ARRAY(SELECT x FROM UNNEST(a) AS u (x) WHERE b[x] > 1 ORDER BY b[-x])",
@@ -24,9 +24,7 @@ fn at_ten_times_the_length_an_element_costs_about_the_same() {
     let mut dearer = Vec::new();
     for expression in EXPRESSIONS {
         let allocated = |length: usize| {
-            let arrays = format!(
-                "SELECT generate_series(1, {length} + k) AS a, generate_series(1, {length} + 3 - k) AS b FROM t"
-            );
+            let arrays = format!("SELECT range(1, {length} + k + 1) AS a, range(1, {length} + 4 - k) AS b FROM t");
             let values = format!("SELECT a, b, map_from_arrays(a, a) AS m, to_json(a) AS v FROM ({arrays})");
             count(&ALLOCATED, &format!("SELECT {expression} AS x FROM ({values})"), 10)
         };

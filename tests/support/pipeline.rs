@@ -362,6 +362,12 @@ impl Table {
         Arc::new(MemorySource::new(schema, batches, self.splits.len()).of_newest_rows())
     }
 
+    /// The split of one of its rows, and the row's index there.
+    pub fn position(&self, row: &Row) -> (usize, usize) {
+        let index = |rows: &Vec<Row>| rows.iter().position(|own| std::ptr::eq(own, row));
+        self.splits.iter().enumerate().find_map(|(split, rows)| Some((split, index(rows)?))).expect("it is its own row")
+    }
+
     pub fn schema() -> SchemaRef {
         Arc::new(Schema::new(vec![
             Field::new("word", DataType::Utf8, true),

@@ -18,10 +18,14 @@ use highwater_plan::{Plan, StepId};
 /// Gives `manifest` descriptors and canonical lineages unless it has them, and the fingerprint of `plan` if it is of that plan. The
 /// result is valid only for `plan`.
 pub fn translate(manifest: &mut Manifest, plan: &Plan) {
+    let former = plan.original.as_deref().unwrap_or(plan);
     if !manifest.has_descriptors {
         translate::add_descriptors(manifest, plan);
-    } else if plan.earlier_fingerprint.as_ref() == Some(&manifest.fingerprint) && manifest.has_structure_of(plan) {
-        unedited::renew_digests(manifest, plan);
+    } else if plan.earlier_fingerprint.as_ref() == Some(&manifest.fingerprint) && manifest.has_structure_of(former) {
+        unedited::renew_digests(manifest, former);
+        if plan.original.is_some() {
+            manifest.steps.iter_mut().for_each(|state| state.successor = None);
+        }
     }
     if manifest.is_of_plan(plan) {
         manifest.fingerprint = plan.stored_fingerprint();

@@ -404,7 +404,7 @@ impl Manifest {
         if is_comparable_fingerprint(&self.fingerprint) {
             return self.fingerprint == plan.stored_fingerprint();
         }
-        plan.earlier_fingerprint.as_ref() == Some(&self.fingerprint)
+        (plan.earlier_fingerprint.as_ref() == Some(&self.fingerprint) && plan.original.is_none())
             || (!self.fingerprint.is_empty() && self.has_descriptors && self.has_queries_of(plan))
     }
 

@@ -4,6 +4,6 @@
 
 pub mod numbers;
 pub mod numeric;
-pub(crate) mod regexes;
+pub mod regexes;
 pub mod texts;
 pub mod times;

@@ -1,8 +1,10 @@
 //! Dates, times and intervals as text, in `DateStyle` ISO and `IntervalStyle` postgres. Times are in microseconds.
 
 use crate::zone::{Zone, format_offset};
-use arrow::compute::kernels::cast_utils::{IntervalParseConfig, IntervalUnit, parse_interval_month_day_nano_config};
-use chrono::{DateTime, Datelike, NaiveDate};
+use arrow::compute::kernels::cast_utils::{
+    IntervalParseConfig, IntervalUnit, parse_interval_month_day_nano_config, string_to_datetime,
+};
+use chrono::{DateTime, Datelike, NaiveDate, Utc};
 
 const SECOND: i64 = 1_000_000;
 /// The length of a day.
@@ -97,8 +99,25 @@ pub fn parse_time(text: &str) -> Option<i64> {
     instant_of(time, suffix, Zone::UTC).map(|_| time)
 }
 
+/// The beginning of the day in `text`. Its time of day must be valid, but is not rounded up into the next day.
+pub fn parse_date(text: &str) -> Option<i64> {
+    let whole = parse_timestamp(text, Zone::UTC)?;
+    let day = text.split_once([' ', 'T', 't']).map_or(Some(whole), |(date, _)| parse_timestamp(date, Zone::UTC));
+    day.map(|(local, _)| local)
+}
+
 /// The local time in `text`, and its instant. `zone` applies unless the text has its own.
 pub fn parse_timestamp(text: &str, zone: Zone) -> Option<(i64, i64)> {
+    // Arrow reads the usual form several times as fast. It would truncate a seventh digit of the fraction.
+    let plain = text.strip_suffix('Z').unwrap_or(text);
+    if matches!(plain.len(), 19..=26)
+        && plain.bytes().skip(19).all(|byte| byte.is_ascii_digit() || byte == b'.')
+        && plain.as_bytes()[16] == b':'
+        && let Ok(time) = string_to_datetime(&Utc, plain)
+    {
+        let local = time.timestamp_micros();
+        return Some((local, if plain == text { zone.instant(local) } else { local }));
+    }
     let (date, time) = text.split_once([' ', 'T', 't']).unwrap_or((text, ""));
     // PostgreSQL takes a first number of one or two digits for a month
     if matches!(date.find(['-', '/']), Some(1 | 2)) {

@@ -14,8 +14,6 @@ use std::collections::HashMap;
 /// Limit for a query with its parameters filled in.
 const SQL_BYTES_MAX: usize = 2 << 20;
 
-/// Stands for `numeric` without a precision, for the planner.
-const ANY_DECIMAL: &str = "DEC(38, 9)";
 const DECIMAL_DIGITS_MAX: usize = 38;
 
 /// A query with slots for values.
@@ -317,8 +315,7 @@ fn read_type(tokens: &[&Token]) -> Option<(Type, usize)> {
 /// The name of `data_type` in the pipeline's SQL, if it has that type.
 fn type_name(data_type: Type) -> Option<String> {
     match data_type {
-        Type::NUMERIC => Some(ANY_DECIMAL.to_owned()),
-        Type::JSON | Type::JSONB | Type::UUID => Some(data_type.name()),
+        Type::NUMERIC | Type::JSON | Type::JSONB | Type::UUID => Some(data_type.name()),
         Type::OID => type_name(Type::INT8),
         Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::NAME => Some("STRING".to_owned()),
         Type::BOOL | Type::INT2 | Type::INT4 | Type::INT8 | Type::FLOAT4 | Type::FLOAT8 | Type::BYTEA => {

@@ -63,6 +63,9 @@ pub struct Choices {
     /// True if the very same definition has worked last. A plan that differs from the checkpoint then follows its tables, or a new release.
     #[serde(skip)]
     pub is_unedited: bool,
+    /// True if expressions and ties have the results that 0.5.0 gave them. A start makes such a plan to see whether an upgrade corrects any.
+    #[serde(skip)]
+    pub has_former_values: bool,
     /// True if the stored choices could not be read. Such a plan may only resume a checkpoint of the same plan.
     #[serde(skip)]
     pub is_guess: bool,
@@ -129,6 +132,14 @@ impl Choices {
     /// True if these choices have `fallback`.
     pub fn has_fallback(&self, fallback: &Fallback) -> bool {
         self.fallbacks.as_ref().is_some_and(|all| all.contains(fallback))
+    }
+
+    /// The tables and views that have [`Fallback::TiesByValue`].
+    pub fn ties_by_value(&self) -> impl Iterator<Item = &str> {
+        self.fallbacks.iter().flatten().filter_map(|fallback| match fallback {
+            Fallback::TiesByValue(name) => Some(name.as_str()),
+            _ => None,
+        })
     }
 
     /// The rules of the queries that write the table or materialized view `name`.

@@ -141,7 +141,7 @@ pub struct Plan {
     pub view_reads: std::collections::BTreeMap<String, shared_views::ViewRead>,
     /// Translates queries of the plan's materialized views. None in a plan that cannot have any.
     pub view_planner: Option<&'static dyn ViewPlanner>,
-    /// If it resumes a checkpoint without descriptors: the plan by the rules that wrote that checkpoint, which describes its states.
+    /// If it resumes a checkpoint whose descriptors are missing or not comparable: the plan by the rules that wrote it, which describes its states.
     pub original: Option<Arc<Plan>>,
     /// The fingerprint that an earlier release gave the very same definition, if its checkpoints have other digests.
     pub earlier_fingerprint: Option<String>,

@@ -28,6 +28,18 @@ impl Position {
         Position(Position::UNKNOWN.0 + 1 + packed)
     }
 
+    /// `positions` with each split before its epoch. They then order rows by split and within it, however fast each was read.
+    pub fn in_input_order(positions: &ArrayRef) -> ArrayRef {
+        const EPOCH_BITS: u32 = 42;
+        let reordered = positions.as_primitive::<Decimal128Type>().unary::<_, Decimal128Type>(|position| {
+            let packed = (position - 1).max(0);
+            let (index, split) = (packed & ((1 << INDEX_BITS) - 1), (packed >> INDEX_BITS) & ((1 << SPLIT_BITS) - 1));
+            let epoch = packed >> (INDEX_BITS + SPLIT_BITS);
+            position.min(1) + ((split << EPOCH_BITS | epoch) << INDEX_BITS | index)
+        });
+        Arc::new(reordered.with_data_type(DataType::Decimal128(PRECISION, 0)))
+    }
+
     /// The positions of rows that are sorted by event time, in runs of equal `times`.
     pub fn of_peers<'a>(times: impl Iterator<Item = &'a [Micros]>) -> ArrayRef {
         let positions =

@@ -73,7 +73,6 @@ use session::{Session, mirrors};
 use sqlparser::ast::Spanned;
 use sqlparser::tokenizer::{Location, Span, Token};
 use std::collections::BTreeMap;
-use text::surprises::Surprises;
 use text::{Kind, include, nesting, statements};
 
 /// The plans of an SQL text.
@@ -223,7 +222,6 @@ fn plan_statements(
     session.choices.columns.clear();
     session.prints_json = scope == Scope::LastStatement { prints_json: true };
     session.samples.clone_from(samples);
-    session.warnings.extend(Surprises::of(text.sql).warnings(text));
     let mut wrong = session.set(&statements, overrides);
     let statements = session.prepare_old_rules(statements, mode, connectors);
     session.declare_upstream_views(&upstream, connectors);

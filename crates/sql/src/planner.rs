@@ -411,7 +411,7 @@ impl<'a> Planner<'a> {
                     return Ok(stream);
                 }
                 let stream = self.lower_input(plan, &aggregate.input, emit_final)?;
-                self.aggregate(stream, aggregate, emit_final)
+                self.aggregate_in_input_order(stream, aggregate, emit_final)
             }
             LogicalPlan::Union(Union { inputs, schema }) => {
                 let streams = inputs.iter().map(|input| self.lower(input, emit_final)).collect::<Result<_>>()?;

@@ -11,7 +11,7 @@ mod syntax_passes;
 
 pub(crate) use crate::names::nodes::{columns_of, project};
 pub(crate) use plan_passes::{
-    arrival, external_calls, has_deferred_columns, multiset, random_queries, row_casts, single_values,
+    arrival, external_calls, has_deferred_columns, multiset, postgres, random_queries, row_casts, single_values,
 };
 pub(crate) use syntax_passes::refuse;
 
@@ -62,7 +62,10 @@ pub(crate) fn new_catalog() -> Catalog {
 /// The planners of the items in FROM.
 fn relation_planners(rules: Rules) -> Vec<Arc<dyn RelationPlanner>> {
     let mut planners: Vec<Arc<dyn RelationPlanner>> = vec![
-        Arc::new(MatchRecognize { sorts_columns: !rules.has(Old::UnsortedPatternColumns) }),
+        Arc::new(MatchRecognize {
+            sorts_columns: !rules.has(Old::UnsortedPatternColumns),
+            rewrite_input: postgres::rewrite_part,
+        }),
         Arc::new(ChangelogFunctions { clock: clock::proctime() }),
         Arc::new(HintFunction),
         Arc::new(UnnestFunction),

@@ -11,7 +11,6 @@ use crate::text::create_table::{ColumnKind, ColumnText, CreateTable, parse_eleme
 use crate::text::dialect::normal;
 use crate::text::nesting::{parser, with_stack};
 use crate::text::place::Text;
-use crate::text::surprises::Surprises;
 use crate::text::tokens::rewrite;
 use crate::text::{CreateView, EmitClause, Insert, TrailingClauses, settings};
 use arrow::datatypes::SchemaRef;
@@ -69,7 +68,6 @@ pub struct Relations<'a> {
     queries: Vec<Query>,
     declared: Vec<Relation>,
     written: BTreeSet<String>,
-    surprises: Surprises,
 }
 
 impl<'a> Relations<'a> {
@@ -82,7 +80,6 @@ impl<'a> Relations<'a> {
             queries: Vec::new(),
             declared: Vec::new(),
             written: BTreeSet::new(),
-            surprises: Surprises::default(),
         }
     }
 
@@ -136,8 +133,7 @@ impl<'a> Relations<'a> {
         match &parts.columns {
             Columns::Declared(columns) => {
                 for (name, kind) in columns {
-                    let words = column_words(text, name, kind).inspect(|words| self.surprises.search(words.clone()));
-                    keep(element(text, words, &mut table));
+                    keep(element(text, column_words(text, name, kind), &mut table));
                     if let (Some(column), Ok(original_name)) = (table.columns.last_mut(), name.original_name(text)) {
                         column.declared.name = original_name;
                     }
@@ -147,24 +143,15 @@ impl<'a> Relations<'a> {
                 let kind = ColumnKind::Physical { data_type: field.data_type().clone(), nullable: field.is_nullable() };
                 ColumnText {
                     name: Ident::with_quote('"', field.name()),
-                    declared: DeclaredField::of(field),
+                    declared: DeclaredField {
+                        name: self.session.casing.typed_name(field.name()).clone(),
+                        ..DeclaredField::of(field)
+                    },
                     kind,
                     is_inferred: false,
                     is_uuid: false,
                 }
             })),
-        }
-        if let Columns::Like(schema) = &parts.columns
-            && let Some(field) = schema
-                .fields()
-                .iter()
-                .find(|field| self.session.casing.typed_name(field.name()) != &DeclaredField::of(field).name)
-        {
-            self.session.warnings.push(format!(
-                "sink '{}' writes names in lower case, such as '{}': list its columns to keep their capitals",
-                parts.name.text(),
-                field.name()
-            ));
         }
         if let Some((column, value)) = &parts.watermark {
             keep(element(text, watermark_words(text, column, value), &mut table));
@@ -186,7 +173,6 @@ impl<'a> Relations<'a> {
 
     /// Declares a view: a query with a name.
     pub fn view(&mut self, name: &Fragment, query: QueryBuilder) -> Result<(), Vec<Error>> {
-        self.surprises.search(query.tokens.clone());
         let query = with_stack(|| query.query())?;
         let one = |error| vec![error];
         let view = CreateView {
@@ -216,7 +202,6 @@ impl<'a> Relations<'a> {
     ) -> Result<(), Vec<Error>> {
         let text = self.session.text;
         let one = |error| vec![error];
-        self.surprises.search(query.tokens.clone());
         let query = with_stack(|| query.query())?;
         let insert = Insert {
             start: table.start().into(),
@@ -245,7 +230,6 @@ impl<'a> Relations<'a> {
     /// As [`Relations::plan`], with the `choices` of an earlier plan. Like `overrides`, they apply after the queries are bound.
     pub(crate) fn plan_with(mut self, overrides: &[(String, String)], choices: &Choices) -> Result<Plan> {
         self.session.choices.clone_from(choices);
-        self.session.warnings.extend(self.surprises.warnings(self.session.text));
         let mut dialect = self.session.catalog.dialect();
         let temporal_filters = self.session.settings.temporal_filters;
         settings::set_all(&mut self.session.settings, &mut dialect, overrides)?;

@@ -210,7 +210,8 @@ impl<'a> Session<'a> {
     /// Plans the statements to come by the present settings.
     pub fn follow_settings(&mut self) {
         self.catalog.wants_temporal_filters = self.settings.temporal_filters;
-        self.catalog.follows_clock_everywhere = self.given_setting("temporal_filters") == Some("all");
+        self.catalog.has_former_values =
+            self.choices.has_former_values || self.choices.has_fallback(&highwater_plan::Fallback::FormerValues);
         self.catalog.failures_are_null = self.settings.expression_errors == ExpressionErrors::Null;
         self.catalog.set_rules(self.choices.rules);
     }

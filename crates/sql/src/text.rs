@@ -28,7 +28,6 @@ pub(crate) mod reads;
 mod replace_view;
 pub(crate) mod settings;
 pub(crate) mod statements;
-pub(crate) mod surprises;
 pub(crate) mod tokens;
 pub(crate) mod trailing_clauses;
 pub(crate) mod types;

@@ -16,9 +16,7 @@ use crate::session::Session;
 use crate::session::casing::NameCasing;
 use crate::session::inserts::printed;
 use crate::session::views::all_rows;
-use crate::text::dialect::{DIALECT, PORT_DIALECT};
 use crate::text::place::Text;
-use crate::text::settings::Dialect;
 use crate::text::{Kind, nesting, statements};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
@@ -34,9 +32,9 @@ use highwater_core::error::{Error, Result};
 use highwater_format::declared::DeclaredField;
 use highwater_functions::numeric::floats::{has_floats, normalized};
 use highwater_pgtext::Zone;
+use highwater_plan::Connectors;
 use highwater_plan::expr::tree::Tree;
 use highwater_plan::views::{PreparedQuery, QueryOptions, ViewPlanner, ViewQuery};
-use highwater_plan::{Connectors, Rules};
 use highwater_plan::{SortColumn, Tick};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
@@ -166,12 +164,11 @@ fn with_query<T>(
     options: &QueryOptions,
     work: impl FnOnce(&Session, &ast::Query, Location) -> Result<T>,
 ) -> Result<T> {
-    let grammar = if options.postgres_time_zone.is_some() { &PORT_DIALECT } else { &DIALECT };
-    let statements = statements::parse_in(text, grammar, Rules::default());
+    let statements = statements::parse(text);
     let mut session = Session::new(text, &statements, connectors);
     if let Some(name) = &options.postgres_time_zone {
         let zone = Zone::named(name).ok_or_else(|| Error::invalid(format!("'{name}' is not a time zone")))?;
-        session.catalog.set_dialect(Dialect::Postgres(zone));
+        session.catalog.set_session_zone(zone);
     }
     session.catalog.announce_large_results();
     session.settings.tick = Tick::Rows(u64::MAX);
@@ -243,6 +240,7 @@ impl Session<'_> {
     fn declare_view(&mut self, name: &str, schema: &SchemaRef) {
         self.catalog.spellings.note_served_view(name, schema);
         self.note_served_texts(name, schema);
+        self.note_served_types(name, schema);
         let schema = &Arc::new(Schema::new(schema.fields().clone()));
         let options = Options::new([(CONNECTOR.name.to_owned(), OptionText::from(VIEWS))]);
         let definition = connector::Table::new(name, Arc::clone(schema), options);

@@ -328,17 +328,12 @@ fn check_refuses_an_exactly_once_sink_without_a_store_and_its_advice_works() {
 }
 
 #[test]
-fn a_yaml_sink_without_columns_warns_that_it_drops_capitals() {
-    let warnings = |columns: &str| {
-        let yaml = format!(
-            "sources: [{{name: t, connector: datagen, columns: {{orderId: INT}}}}]\nsinks: [{{name: o, from: t, connector: print{columns}}}]"
-        );
-        let connectors = highwater::connector::builtin::Builtin::default();
-        highwater::graph::plan(highwater::sql::Text { name: "p.yaml", sql: &yaml }, &[], &connectors)
-            .unwrap()
-            .warnings
-            .concat()
-    };
-    assert_says(&warnings(""), &["sink 'o' writes names in lower case, such as 'orderid'"]);
-    assert_says(&warnings(", columns: {orderId: INT}"), &[]);
+fn a_yaml_sink_without_columns_keeps_capitals() {
+    let folder = tempfile::tempdir().unwrap();
+    let yaml = "sources: [{name: t, connector: datagen, columns: {orderId: INT}, options: {number-of-rows: 1}}]
+sinks: [{name: o, from: t, connector: print, options: {print.format: json}}]";
+    std::fs::write(folder.path().join("p.yaml"), yaml).unwrap();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_highwater"));
+    let output = command.args(["run", "p.yaml"]).current_dir(&folder).output().unwrap();
+    assert!(output.stdout.starts_with(b"{\"orderId\":"), "{output:?}");
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod dashboards;
+mod differential;
 mod oracle;
 mod readers;
 mod sessions;

@@ -87,11 +87,13 @@ fn each_mistake_gives_one_error_with_advice() {
 }
 
 #[test]
-fn reading_a_table_that_the_same_job_fills_is_a_warning() {
+fn reading_a_table_that_the_same_job_fills_is_refused() {
     let job =
         "CREATE TABLE u (id INT); CREATE TABLE v (id INT); INSERT INTO u VALUES (1); INSERT INTO v SELECT * FROM u";
-    let warnings = plan(&format!("{HEAD} {job}"), &Builtin::default()).warnings.concat();
-    assert!(warnings.contains("\"lake.a.u\" is both written and read") && !warnings.contains("lake.a.v"), "{warnings}");
+    let sql = format!("{HEAD} {job}");
+    let error =
+        highwater::sql::plan(highwater::sql::Text { name: "test", sql: &sql }, &[], &Builtin::default()).err().unwrap();
+    assert!(error.to_string().contains("an earlier statement writes table 'lake.a.u'"), "{error}");
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn records_of_confluents_serializers_are_read_with_ids_in_prefixes_and_in_header
         let values = "day; millis; micros IS NULL; nanos; CAST(zoned AS TIMESTAMP(3)); opens; closes; days[1]; price; rate; share; body";
         assert_eq!(
             read(&format!("({columns}) WITH ({options})"), values),
-            "2026-01-01 2026-01-01T10:00:00.123 true 2026-01-01T10:00:00.123456 2026-01-01T10:00:00.500 01:00:00.500 02:00:00.000001 \
+            "2026-01-01 2026-01-01 10:00:00.123 true 2026-01-01 10:00:00.123456 2026-01-01 10:00:00.5 01:00:00.5 02:00:00.000001 \
              1970-01-02 12.34 -1.2340 7 long text"
         );
         // a time can still be read as the number that it is stored as
@@ -144,7 +144,7 @@ fn records_of_confluents_serializers_are_read_with_ids_in_prefixes_and_in_header
         assert_contains(&read(&lines, "sum(n)"), "offset 1: \"before\" seems to have only the key");
         let columns = "id INT, at TIMESTAMP(6), db STRING METADATA FROM 'value.source.database'";
         let changes = format!("({columns}) WITH ({})", table("debezium-json", "debezium-json"));
-        assert_eq!(read(&changes, "id; at; db"), "1 2026-01-01T10:00:00.123");
+        assert_eq!(read(&changes, "id; at; db"), "1 2026-01-01 10:00:00.123");
     });
 }
 

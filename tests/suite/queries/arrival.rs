@@ -427,19 +427,20 @@ fn only_rows_whose_order_is_needed_carry_positions() {
             "INSERT INTO out SELECT id, count(*) FROM tumble(scans, ts, INTERVAL '1' HOUR) GROUP BY window_start, id"
                 .into(),
             EACH_SCAN[1].into(),
-            newest("ts"),
             "SET 'dialect' = 'flink'; SELECT sum(step) OVER (PARTITION BY id ORDER BY ts) FROM scans".into(),
         ] {
             assert_eq!(with_positions(&statements), [""; 0], "{statements}");
         }
         for statements in [
             newest("seen"),
+            newest("ts"),
             format!("SET 'dialect' = 'flink'; {}", newest("ts")),
-            format!("INSERT INTO out {}", EACH_SCAN[7]),
             "SET 'dialect' = 'flink'; SELECT last_value(step) FROM scans JOIN (SELECT DISTINCT depot FROM depots) AS d USING (depot) GROUP BY id".into(),
         ] {
             assert_eq!(with_positions(&statements), ["scans"], "{statements}");
         }
+        // Of two versions with one time, the later one counts.
+        assert_eq!(with_positions(&format!("INSERT INTO out {}", EACH_SCAN[7])), ["depots", "scans"]);
     });
 }
 

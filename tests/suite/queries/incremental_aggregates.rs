@@ -83,8 +83,9 @@ fn sums_and_moments_equal_a_batch_query() {
 
 #[test]
 fn order_statistics_equal_a_batch_query() {
-    let calls = "min(x); max(x); max(s); min(d) FILTER (WHERE n > 99); arg_max(s, n); arg_min(x, d); bool_or(n > 28);
-        last_value(s ORDER BY n DESC); first_value(s ORDER BY x) IGNORE NULLS; median(d); median(DISTINCT n);
+    // Changing rows have no order that could break ties as that of the batch does.
+    let calls = "min(x); max(x); max(s); min(d) FILTER (WHERE n > 99); arg_max(s, n || s); arg_min(x, d || ' ' || x); bool_or(n > 28);
+        last_value(s ORDER BY n DESC, s); first_value(s ORDER BY x, s) IGNORE NULLS; median(d); median(DISTINCT n);
         percentile(x, ARRAY[0.25, 1]); percentile(x, 0.3, n); percentile_cont(0.9) WITHIN GROUP (ORDER BY x DESC);
         percentile_disc(0.3) WITHIN GROUP (ORDER BY n); percentile_disc(0.3) WITHIN GROUP (ORDER BY s DESC)";
     compare("", calls, "GROUP BY k");
@@ -92,7 +93,7 @@ fn order_statistics_equal_a_batch_query() {
 
 #[test]
 fn calls_that_read_all_values_equal_a_batch_query() {
-    let calls = "avg(d); array_agg(n); array_agg(s ORDER BY x DESC) FILTER (WHERE n > 27); string_agg(DISTINCT s, ',');
+    let calls = "avg(d); array_agg(n ORDER BY n); array_agg(s ORDER BY x DESC, s) FILTER (WHERE n > 27); string_agg(DISTINCT s, ',');
         mode(s); bit_xor(n); bit_or(n); approx_distinct(s); max(ARRAY[coalesce(n, 0)])";
     compare("", calls, "GROUP BY k");
 }
@@ -123,9 +124,9 @@ fn deleted_values_leave_no_trace() {
          SELECT CAST(sum(x) AS STRING) AS total, var_pop(x) = 0 AS is_constant, CAST(max(x) AS STRING) AS most FROM t;"
     );
     for copies in [10, 100] {
-        let unchanged = format!("ASSERT VIEW v IS VALUES ('{}.0', true, '0.1');", copies / 10);
+        let unchanged = format!("ASSERT VIEW v IS VALUES ('{}', true, '0.1');", copies / 10);
         sql += &format!("TEST '{copies} rows'; INSERT INTO {}; {unchanged}", rows("0.1", copies));
-        for value in ["1e30", "1e300", "inf", "NaN"] {
+        for value in ["1e+30", "1e+300", "Infinity", "NaN"] {
             let row = rows(value, 1);
             sql += &format!("INSERT INTO {row}; ASSERT VIEW v IS VALUES ('{value}', false, '{value}');");
             sql += &format!("DELETE FROM {row}; {unchanged}");

@@ -6,6 +6,7 @@ use crate::support::pipeline::{Row, SECOND, SHAPES, Table, assert_same, expected
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater_plan::{Action, Step};
+use highwater_sql::Text;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -199,14 +200,15 @@ fn a_key_that_is_converted_for_the_request_is_compared_again() {
     let planned = |on: &str| {
         let text = format!(
             "CREATE TABLE t (x DOUBLE, big BIGINT) WITH ('connector' = 'datagen');
-             CREATE TABLE u (id INT, price DOUBLE) WITH ('connector' = 'postgres', 'url' = 'postgres://127.0.0.1:1/shop', 'table-name' = 'u');
+             CREATE TABLE u (id INT, price DOUBLE, code STRING) WITH ('connector' = 'postgres', 'url' = 'postgres://127.0.0.1:1/shop', 'table-name' = 'u');
              SELECT t.x, price FROM t JOIN u FOR SYSTEM_TIME AS OF PROCTIME() ON {on};"
         );
-        let plan = plan(&text, &Builtin::default());
+        let plan = highwater::sql::plan(Text { name: "test.sql", sql: &text }, &[], &Builtin::default());
         let is_compared = |step: &Step| matches!(&step.action, Action::Lookup(lookup) if lookup.condition.is_some());
-        (plan.steps.iter().any(is_compared), plan.warnings.concat().contains("is cast to an integer"))
+        plan.map(|plan| plan.steps.iter().any(is_compared))
     };
-    assert_eq!(planned("id = big"), (false, false));
-    assert_eq!(planned("id = x"), (true, false));
-    assert_eq!(planned("CAST(price AS BIGINT) = big"), (true, true));
+    assert!(!planned("id = big").unwrap());
+    assert!(planned("id = x").unwrap());
+    let refusal = planned("CAST(code AS BIGINT) = big").unwrap_err().to_string();
+    assert!(refusal.contains("is cast to an integer"), "{refusal}");
 }

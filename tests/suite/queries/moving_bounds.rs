@@ -44,7 +44,7 @@ const TEMPORAL: [Condition; 9] = [
     }),
 ];
 
-/// Conditions that follow the clock only with `temporal_filters = 'all'`.
+/// Conditions that have to be solved for the clock, or that drop no rows.
 const OF_ALL: [Condition; 12] = [
     ("now() - ts < INTERVAL '3' SECOND", |row, _, now| Some(now - row.ts? < 3)),
     ("ts - now() > -INTERVAL '2' SECOND", |row, _, now| Some(row.ts? - now > -2)),
@@ -200,11 +200,9 @@ fn spilled_temporal_filters_equal_a_recomputation() {
     for_seeds(6, |rng| check_epochs(rng, &TEMPORAL, IN_WHERE, true, "SET 'state_memory' = '0';", is_soak()));
 }
 
-const ALL: &str = "SET 'temporal_filters' = 'all';";
-
 #[test]
 fn differences_with_the_clock_equal_a_recomputation() {
-    for_seeds(3, |rng| check_random(rng, &OF_ALL, true, ALL));
+    for_seeds(3, |rng| check_random(rng, &OF_ALL, true, ""));
 }
 
 #[test]
@@ -220,35 +218,9 @@ fn comparisons_with_the_clock_in_aggregates_and_joins_equal_a_recomputation() {
             let query = format!("SELECT id FROM ({counts}) CROSS JOIN UNNEST(generate_series(1, k)) AS copies (copy)");
             let memory = if rng.random_bool(0.3) { "SET 'state_memory' = '0';" } else { "" };
             let has_deletions = rng.random_bool(0.5);
-            check_epochs(rng, &conditions, &query, has_deletions, &format!("{ALL} {memory}"), variants);
+            check_epochs(rng, &conditions, &query, has_deletions, memory, variants);
         }
     });
-}
-
-#[test]
-fn all_changes_no_plan_that_has_only_temporal_filters() {
-    let explained = |setting: &str| {
-        let sql = format!("SET 'temporal_filters' = '{setting}'; {}", definition(&TEMPORAL, IN_WHERE, "json"));
-        plan(&sql, &Builtin::default()).explain_text()
-    };
-    assert_eq!(explained("all"), explained("true"));
-}
-
-#[test]
-fn the_warning_of_a_stale_comparison_names_the_setting_that_ends_it() {
-    let warnings = |setting: &str, query: &str| {
-        let sql = with_tables(&format!("SET 'temporal_filters' = '{setting}'; CREATE MATERIALIZED VIEW v AS {query}"));
-        plan(&sql, &Builtin::default()).warnings.concat()
-    };
-    for query in [
-        format!("SELECT k, count(*) FILTER (WHERE {RECENT}) AS n FROM a WHERE ts > current_date GROUP BY k"),
-        "SELECT count(*) AS n FROM a WHERE current_date - CAST(ts AS DATE) < 7".to_owned(),
-    ] {
-        assert!(warnings("true", &query).contains("there, SET 'temporal_filters' = 'all'"), "{query}");
-        assert_eq!(warnings("all", &query), "", "{query}");
-    }
-    let falling = "SELECT count(*) FILTER (WHERE k > extract(hour FROM now())) AS n FROM a";
-    assert!(warnings("all", falling).contains("is evaluated only when a row arrives"));
 }
 
 #[test]
@@ -283,25 +255,20 @@ fn following(plan: &Plan) -> BTreeMap<&str, bool> {
 }
 
 #[test]
-fn only_views_that_no_insert_reads_follow_the_clock_without_the_setting() {
+fn a_materialized_view_follows_the_clock_whoever_reads_it() {
     let statements = format!(
         "CREATE VIEW shared AS SELECT k FROM a WHERE {RECENT};
          CREATE VIEW counted AS SELECT count(*) AS n FROM shared;
          CREATE MATERIALIZED VIEW n AS SELECT n FROM counted;
          CREATE MATERIALIZED VIEW above AS SELECT n + 1 AS m FROM n;
          CREATE MATERIALIZED VIEW written AS SELECT count(*) AS n FROM b WHERE {RECENT};
-         INSERT INTO o SELECT n FROM counted UNION ALL SELECT n FROM written UNION ALL SELECT k FROM b WHERE {RECENT}"
+         CREATE TABLE copy WITH ('connector' = 'blackhole') AS SELECT n FROM written;
+         INSERT INTO o SELECT n FROM counted UNION ALL SELECT k FROM b WHERE {RECENT}"
     );
     let without = plan(&with_tables(&statements), &Builtin::default());
-    assert_eq!(following(&without), [("above", true), ("n", true), ("o", false), ("written", false)].into());
-    let on_arrival = &without.warnings;
-    assert_eq!(on_arrival.len(), 3, "{on_arrival:?}");
-    for (warning, subject) in on_arrival.iter().zip(["view 'shared'", "view 'written'", "the query of 'o'"]) {
-        assert!(warning.starts_with(subject) && warning.contains("SET 'temporal_filters' = 'true'"), "{warning}");
-    }
-    let never = plan(&with_tables(&format!("SET 'temporal_filters' = 'never'; {statements}")), &Builtin::default());
-    assert!(following(&never).values().all(|follows| !follows));
-    assert_eq!(never.warnings, [""; 0]);
+    let expected = [("above", true), ("copy", true), ("n", true), ("o", false), ("written", true)];
+    assert_eq!(following(&without), expected.into());
+    assert_eq!(without.warnings, [""; 0]);
     let with = plan(&with_tables(&format!("SET 'temporal_filters' = 'true'; {statements}")), &Builtin::default());
     assert!(following(&with).values().all(|follows| *follows));
     assert_eq!(with.warnings, [""; 0]);
@@ -321,13 +288,11 @@ fn a_view_that_cannot_have_its_temporal_filter_is_refused() {
 
     let statements = format!(
         "CREATE MATERIALIZED VIEW bounded AS SELECT k FROM a WHERE {RECENT};
-         CREATE MATERIALIZED VIEW hours AS SELECT count(*) AS n FROM a WHERE k > extract(hour FROM now());
          CREATE MATERIALIZED VIEW random AS SELECT max(r) AS r FROM (SELECT random() AS r FROM a WHERE {})",
         RECENT.replace("now()", "PROCTIME()")
     );
     let plan = plan(&with_tables(&statements), &Builtin::default());
-    assert_eq!(following(&plan), [("bounded", true), ("hours", false), ("random", false)].into());
-    assert!(plan.warnings.len() == 1 && plan.warnings[0].starts_with("view 'hours'"), "{:?}", plan.warnings);
+    assert_eq!(following(&plan), [("bounded", true), ("random", false)].into());
 }
 
 #[test]
@@ -358,38 +323,46 @@ fn a_lower_bound_limits_the_state_of_joins_and_views() {
 }
 
 #[test]
-fn each_condition_that_is_evaluated_on_arrival_is_warned_of_with_its_clause() {
-    let warnings = |query: &str| {
+fn what_cannot_follow_the_clock_is_refused_with_its_clause() {
+    let planned = |query: &str| {
         let sql = with_tables(&format!(
-            "SET 'unbounded_state' = 'true'; SET 'temporal_filters' = 'false';
+            "SET 'unbounded_state' = 'true';
              CREATE VIEW timed AS SELECT k, unix_timestamp() - k, now() AS seen, PROCTIME() AS arrived FROM a;
              CREATE VIEW aged (k, age, seen, arrived) AS SELECT * FROM timed;
+             CREATE VIEW young AS SELECT k FROM aged WHERE age < 300;
              CREATE MATERIALIZED VIEW v AS {query}"
         ));
-        plan(&sql, &Builtin::default()).warnings.concat()
+        sql::plan(Text { name: "test", sql: &sql }, &[], &Builtin::default())
     };
-    for (query, clause) in [
-        ("SELECT k FROM a WHERE ts::date IN (current_date, current_date - 1)", "WHERE"),
-        ("SELECT k FROM aged WHERE age < 300", "WHERE"),
-        ("SELECT k FROM b WHERE k IN (SELECT age FROM aged)", "WHERE"),
-        ("SELECT k FROM (SELECT k, ts < now() AS due FROM a) WHERE due", "WHERE and in the select list"),
-        ("SELECT k FROM aged GROUP BY k HAVING min(age) < 300", "HAVING"),
-        ("SELECT b.k FROM b JOIN aged AS x ON b.k = x.k AND age < 300", "ON"),
-        ("SELECT count(*) AS n FROM aged GROUP BY age < 300", "GROUP BY"),
-        (
-            "SELECT count(*) FILTER (WHERE ts > now()) AS n FROM a WHERE ts > current_date",
-            "an aggregate's FILTER or argument",
-        ),
+    for (query, part) in [
+        ("SELECT k FROM a WHERE k > extract(hour FROM now())", "a condition in WHERE"),
+        ("SELECT k FROM young", "a condition in WHERE"),
+        ("SELECT k FROM b WHERE k IN (SELECT age FROM aged)", "a condition in WHERE"),
+        ("SELECT k FROM aged GROUP BY k HAVING min(age) < 300", "a condition in HAVING"),
+        ("SELECT b.k FROM b JOIN aged AS x ON b.k = x.k AND age < 300", "a condition in ON"),
+        ("SELECT count(*) AS n FROM aged GROUP BY age < 300", "a condition in GROUP BY"),
+        ("SELECT k FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY now()) = 1", "a condition in QUALIFY"),
+        ("SELECT current_date - CAST(ts AS DATE) AS days FROM a", "a column of materialized view 'v'"),
+        ("SELECT max(age) AS age FROM aged", "a column of materialized view 'v'"),
     ] {
-        let said = warnings(query);
-        assert!(said.starts_with(&format!("view 'v' has a condition in {clause} that")), "{query}: {said}");
+        let error = planned(query).err().unwrap_or_else(|| panic!("{query} is accepted"));
+        assert!(error.to_string().contains(part) && error.advice().unwrap().contains("PROCTIME()"), "{query}: {error}");
     }
-    for query in [
-        "SELECT max(age) AS age FROM aged WHERE k > 1 AND arrived > TIMESTAMP '2026-01-01 00:00:00'",
-        "SELECT k FROM aged WHERE seen > now() - INTERVAL '1' HOUR",
-        "SELECT k FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY now()) = 1",
+    for (query, follows) in [
+        ("SELECT k FROM a WHERE ts::date IN (current_date, current_date - 1)", true),
+        ("SELECT k FROM (SELECT k, ts < now() AS due FROM a) WHERE due", true),
+        ("SELECT count(*) FILTER (WHERE ts > now()) AS n FROM a WHERE ts > current_date", true),
+        ("SELECT sum(if(ts > now(), k, 0)) AS n FROM a", true),
+        ("SELECT k FROM a WHERE coalesce(ts > now(), false)", true),
+        ("SELECT k FROM a WHERE k > CAST(extract(epoch FROM now()) * 1000 AS BIGINT)", true),
+        ("SELECT k FROM a WHERE ts >= date_trunc('month', current_date)", true),
+        ("SELECT k FROM a WHERE ts >= date_trunc('day', now() AT TIME ZONE 'Asia/Tokyo')", true),
+        ("SELECT a.k FROM a JOIN b ON a.k = b.k AND a.ts > now()", true),
+        ("SELECT k FROM aged WHERE arrived > TIMESTAMP '2026-01-01 00:00:00'", false),
+        ("SELECT k FROM a QUALIFY row_number() OVER (PARTITION BY k ORDER BY PROCTIME()) = 1", false),
     ] {
-        assert_eq!(warnings(query), "", "{query}");
+        let plan = planned(query).unwrap_or_else(|error| panic!("{query}: {error}"));
+        assert_eq!((following(&plan)["v"], plan.warnings.len()), (follows, 0), "{query}");
     }
 }
 

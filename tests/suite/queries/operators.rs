@@ -5,6 +5,7 @@ use crate::support::pipeline::{
     Row, SECOND, Session, Sessions, Table, batch, expected, for_seeds, plan, texts, windows,
 };
 use arrow::array::RecordBatch;
+use arrow::array::RecordBatchOptions;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use highwater::operator::{Operator, Output};
@@ -14,6 +15,7 @@ use highwater_operator::aggregate::pre_aggregate::{PreAggregate, PreAggregation}
 use highwater_operator::aggregate::session::{PreSessions, SessionAggregate};
 use highwater_operator::aggregate::updating::UpdatingAggregate;
 use highwater_operator::aggregate::windowed::{Aggregate, Feed};
+use highwater_plan::Position;
 use highwater_plan::{Action, Aggregation, Grouping, Step};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -37,10 +39,13 @@ pub fn aggregate(columns: &str, query: &str) -> (Arc<Aggregation>, Step) {
 
 /// The rows with the columns that `spec` reads.
 pub fn input(spec: &Aggregation, rows: &[Row]) -> RecordBatch {
-    let rows = batch(rows);
+    let (count, rows) = (rows.len(), batch(rows));
+    // With equal positions, the values break the ties.
+    let positions = Position::UNKNOWN.column(std::iter::repeat_n(0, count));
     let columns =
-        spec.input.fields().iter().map(|field| rows.schema().index_of(field.name()).expect("a column of the table"));
-    rows.project(&columns.collect::<Vec<_>>()).expect("they are there")
+        spec.input.fields().iter().map(|field| Arc::clone(rows.column_by_name(field.name()).unwrap_or(&positions)));
+    let options = RecordBatchOptions::new().with_row_count(Some(count));
+    RecordBatch::try_new_with_options(Arc::clone(&spec.input), columns.collect(), &options).unwrap()
 }
 
 /// What `operators` are given for one epoch: `rows` cut into random pieces, made partial by random hands if they are fed that, each

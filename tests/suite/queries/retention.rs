@@ -352,7 +352,6 @@ fn what_no_time_to_live_can_bound_is_refused_or_warned_of() {
     let matches = "a MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES p.v AS y PATTERN (p) DEFINE p AS p.v > 0)";
     let recursion = "WITH RECURSIVE r AS (SELECT k FROM a UNION SELECT v FROM r JOIN b ON r.k = b.k) SELECT k FROM r;";
     let untimed = "CREATE TABLE t (k INT) WITH ('connector' = 'datagen');";
-    let recent = "VIEW v AS SELECT count(*) AS n FROM a WHERE k > 0 AND ts > now() - INTERVAL '1' HOUR";
     for (sql, expected) in [
         (format!("SET 'state_ttl' = '1 h'; SELECT max(y) FROM {matches};"), "a state TTL cannot bound an aggregate"),
         (format!("SET 'table.exec.state.ttl' = '1 h'; {recursion}"), "WITH RECURSIVE cannot forget"),
@@ -376,33 +375,15 @@ fn what_no_time_to_live_can_bound_is_refused_or_warned_of() {
             "does not bound step \"join by k as of event time\"",
         ),
         (
-            "CREATE MATERIALIZED VIEW v AS SELECT k, count(*) FILTER (WHERE CAST(ts AS DATE) = current_date) AS n FROM a GROUP BY k;".into(),
-            "no row enters or leaves",
-        ),
-        (
-            "CREATE MATERIALIZED VIEW v AS SELECT k, count(CASE WHEN ts > now() THEN 1 END) AS n FROM a GROUP BY k;".into(),
-            "no row enters or leaves",
-        ),
-        (
             "SET 'dialect' = 'flink'; SET 'unbounded_state' = 'true'; CREATE MATERIALIZED VIEW j AS
              SELECT /*+ STATE_TTL('g' = '1 h') */ n, v FROM (SELECT k, count(*) AS n FROM a GROUP BY k) AS g JOIN b ON g.k = b.k;".into(),
             "forgets rows that may still change",
         ),
-        (format!("CREATE {recent}; SELECT n FROM v;"), "SET 'temporal_filters'"),
     ] {
         let said = plan(&(tables("") + &sql)).map_or_else(|error| error.to_string(), |plan| plan.warnings.concat());
         assert!(said.contains(expected), "{sql}: {said}");
     }
-    for query in [
-        "SELECT sum(v * CASE WHEN ts > now() THEN 1 END) AS n FROM a",
-        "SELECT sum(if(ts > now(), v, 0)) AS n FROM a",
-        "SELECT k FROM a WHERE coalesce(ts > now(), false)",
-        "SELECT a.k FROM a JOIN b ON a.k = b.k AND a.ts > now()",
-    ] {
-        let sql = format!("SET 'unbounded_state' = 'true'; {} CREATE MATERIALIZED VIEW r AS {query};", tables(""));
-        assert!(plan(&sql).unwrap().warnings.concat().contains("no row enters or leaves"), "{query}");
-    }
-    let quiet = "SET 'state_ttl' = '1 h'; CREATE MATERIALIZED VIEW v AS SELECT k, now() AS seen FROM a WHERE ts > TIMESTAMP '2026-01-01 00:00:00';";
+    let quiet = "SET 'state_ttl' = '1 h'; CREATE MATERIALIZED VIEW v AS SELECT k, PROCTIME() AS seen FROM a WHERE ts > TIMESTAMP '2026-01-01 00:00:00';";
     assert_eq!(plan(&(tables("") + quiet)).unwrap().warnings, [""; 0]);
 }
 

@@ -14,7 +14,7 @@ fn cell(value: Option<impl std::fmt::Debug>) -> String {
 }
 
 fn expected_row((key, mut rows): (Option<i64>, Vec<&Row>)) -> String {
-    rows.sort_by_key(|row| (Reverse(row.price), row.word.is_none(), row.word.clone()));
+    rows.sort_by_key(|row| Reverse(row.price));
     let all: Vec<String> = rows.iter().map(|row| cell(row.word.as_ref())).collect();
     let words: Vec<&str> =
         rows.iter().filter(|row| row.ratio > Some(0.0)).filter_map(|row| row.word.as_deref()).collect();
@@ -22,11 +22,11 @@ fn expected_row((key, mut rows): (Option<i64>, Vec<&Row>)) -> String {
 }
 
 #[test]
-fn lists_are_sorted_by_their_keys_and_then_by_value() {
+fn lists_are_sorted_by_their_keys_and_then_by_the_input() {
     for_seeds(4, |rng| {
         let table = Table::random(rng);
         let mut groups = BTreeMap::<_, Vec<&Row>>::new();
-        table.rows().for_each(|row| groups.entry(row.n.map(|n| n % 40)).or_default().push(row));
+        table.splits.iter().flatten().for_each(|row| groups.entry(row.n.map(|n| n % 40)).or_default().push(row));
         let mut expected: Vec<String> = groups.into_iter().map(expected_row).collect();
         expected.sort_unstable();
         let text = format!("{} CREATE TABLE out WITH ('connector' = 'memory') AS {QUERY};", table.ddl());

@@ -15,6 +15,18 @@ use std::sync::Arc;
 
 /// Runs `insert` over the tables `t` and `u` into `out`, which has `columns`, everywhere, and expects `rows` and so many `late` ones.
 fn check(rng: &mut StdRng, tables: &[&Table], columns: &str, insert: &str, rows: Vec<String>, late: usize) {
+    check_with(Some(rng), tables, columns, insert, rows, late);
+}
+
+/// Rows are shuffled within their epochs only if there is an `rng`, because ties follow their order.
+fn check_with(
+    mut rng: Option<&mut StdRng>,
+    tables: &[&Table],
+    columns: &str,
+    insert: &str,
+    rows: Vec<String>,
+    late: usize,
+) {
     let rows = expected(rows);
     let names = ["t", "u"];
     let ddl = |(table, name): (&&Table, &str)| table.ddl().replace("CREATE TABLE t ", &format!("CREATE TABLE {name} "));
@@ -26,7 +38,8 @@ fn check(rng: &mut StdRng, tables: &[&Table], columns: &str, insert: &str, rows:
         let sink = MemorySink::new();
         let mut connectors = Builtin::default().with_sink("out", Arc::new(sink.clone()));
         for (table, name) in tables.iter().zip(names) {
-            connectors = connectors.with_source(name, table.shuffled(rng).source());
+            let source = rng.as_mut().map_or_else(|| table.source(), |rng| table.shuffled(rng).source());
+            connectors = connectors.with_source(name, source);
         }
         let (snapshot, result) = run_with(&text, &connectors, shape);
         result.unwrap_or_else(|error| panic!("{error:?} on {shape:?}\n{text}"));
@@ -101,11 +114,11 @@ fn the_first_rows_of_each_key_in_each_window() {
         let over = format!("hop(t, ts, INTERVAL '{}' SECOND, INTERVAL '{}' SECOND)", slide / SECOND, size / SECOND);
         let columns = "a TIMESTAMP(6), word STRING, n BIGINT, price DECIMAL(12, 2), ts TIMESTAMP(6), number BIGINT";
 
-        // few different values of n, so that the other columns decide often
+        // few different values of n, so that the order of the input decides often
         let (text, kept) = condition(rng);
         let keyed = group(open.iter().map(|(start, row)| ((*start, row.word.clone()), *row)));
         let rows = keyed.into_iter().flat_map(|((start, word), mut rows)| {
-            rows.sort_by_key(|row| (row.n.is_none(), Reverse(row.n.map(|n| n % 3)), row.n, row.price, row.ts));
+            rows.sort_by_key(|row| (row.n.is_none(), Reverse(row.n.map(|n| n % 3)), table.position(row)));
             let numbered = rows.into_iter().enumerate().filter(|(place, _)| kept(place + 1));
             numbered
                 .map(|(place, row)| row!(start, word, row.n, row.price, row.ts, place as i64 + 1))
@@ -116,17 +129,17 @@ fn the_first_rows_of_each_key_in_each_window() {
                row_number() OVER (PARTITION BY window_start, window_end, word ORDER BY n % 3 DESC NULLS LAST) AS number FROM {over}) \
              WHERE {text}"
         );
-        check(rng, &[&table], columns, &insert, rows.collect(), late);
+        check_with(None, &[&table], columns, &insert, rows.collect(), late);
 
-        // windows as the only key, and nothing but the columns to tell rows apart
+        // windows as the only key, and nothing but the input to order rows
         let rows = group(open.iter().copied()).into_iter().flat_map(|(start, mut rows)| {
-            rows.sort_by_key(|row| (&row.word, row.n));
+            rows.sort_by_key(|row| table.position(row));
             rows.into_iter().take(2).map(|row| row!(start + size, row.word, row.n)).collect::<Vec<_>>()
         });
         let insert = format!(
             "SELECT window_end, word, n FROM {over} QUALIFY row_number() OVER (PARTITION BY window_end, window_start) <= 2"
         );
-        check(rng, &[&table], "a TIMESTAMP(6), word STRING, n BIGINT", &insert, rows.collect(), late);
+        check_with(None, &[&table], "a TIMESTAMP(6), word STRING, n BIGINT", &insert, rows.collect(), late);
     });
 }
 
@@ -366,7 +379,7 @@ fn sorted_by<'a, K: Ord>(rows: &[&'a Row], sort: impl Fn(&'a Row) -> K) -> Vec<&
 }
 
 #[test]
-fn ordered_aggregates_do_not_depend_on_who_came_first() {
+fn ordered_aggregates_follow_the_input_however_it_is_read() {
     for_seeds(3, |rng| {
         let table = Table::random(rng);
         let size = 5 * SECOND;
@@ -374,26 +387,19 @@ fn ordered_aggregates_do_not_depend_on_who_came_first() {
         let late = windowed.iter().filter(|(_, open)| open.is_empty()).count();
         let (open, _) = pieces(&table, &table.marks(), size, size);
         let rows = group(open).into_iter().map(|(start, rows)| {
-            let nulls_last = |value: &Option<i64>| (value.is_none(), *value);
-            let all: Vec<Option<i64>> = sorted_by(&rows, |row| nulls_last(&row.n.map(|n| n % 4)))
-                .iter()
-                .map(|row| row.n.map(|n| n % 4))
-                .collect();
-            let by_second = |row: &Row| row.ts.div_euclid(SECOND);
-            let pairs = sorted_by(&rows, |row| (Reverse(by_second(row)), nulls_last(&row.n)));
-            let pairs: Vec<Option<i64>> = pairs.iter().map(|row| row.n).collect();
-            let words: Vec<&str> =
-                sorted_by(&rows, |row| &row.word).iter().filter_map(|row| row.word.as_deref()).collect();
+            let rows = sorted_by(&rows, |row| table.position(row));
+            let all: Vec<Option<i64>> = rows.iter().map(|row| row.n.map(|n| n % 4)).collect();
+            let by_second = sorted_by(&rows, |row| row.ts.div_euclid(SECOND));
+            let pairs: Vec<Option<i64>> = by_second.iter().rev().map(|row| row.n).collect();
+            let words: Vec<&str> = rows.iter().filter_map(|row| row.word.as_deref()).collect();
             let text = (!words.is_empty()).then(|| words.join("|"));
-            let first = sorted_by(&rows, |row| (by_second(row), row.word.is_none(), &row.word));
-            let last = sorted_by(&rows, |row| (by_second(row), nulls_last(&row.n)));
-            row!(start, all, pairs, text, first[0].word, last[last.len() - 1].n)
+            row!(start, all, pairs, text, by_second[0].word, pairs[0])
         });
         let columns = "a TIMESTAMP(6), b ARRAY<BIGINT>, c ARRAY<BIGINT>, d STRING, e STRING, f BIGINT";
         let insert = "SELECT window_start, array_agg(n % 4), array_agg(n ORDER BY date_trunc('second', ts) DESC), string_agg(word, '|'), \
                       first_value(word ORDER BY date_trunc('second', ts)), last_value(n ORDER BY date_trunc('second', ts)) \
                       FROM tumble(t, ts, INTERVAL '5' SECOND) GROUP BY window_start";
-        check(rng, &[&table], columns, insert, rows.collect(), late);
+        check_with(None, &[&table], columns, insert, rows.collect(), late);
     });
 }
 
@@ -504,10 +510,9 @@ fn each_row_with_the_newest_row_of_its_key_at_its_time() {
         let (t, u, marks) = two_tables(rng);
         let (before, outer, versions) = (rng.random::<bool>(), rng.random::<bool>(), rng.random::<bool>());
         let epoch_of = |row: &Row, came: usize| (came..marks.len()).find(|epoch| marks[*epoch] > row.ts);
-        let came = |table: &Table| -> Vec<(usize, Row)> {
-            (0..table.epochs()).flat_map(|epoch| table.epoch(epoch).map(move |row| (epoch, row.clone()))).collect()
-        };
-        let (left, right) = (came(&t), came(&u));
+        let [left, right] = [&t, &u].map(|table| {
+            Vec::from_iter((0..table.epochs()).flat_map(|epoch| table.epoch(epoch).map(move |row| (epoch, row))))
+        });
         let late = left.iter().filter(|(epoch, row)| *epoch > 0 && row.ts < marks[epoch - 1]).count();
         let mut rows = Vec::new();
         for (epoch, row) in left.iter().filter(|(epoch, row)| *epoch == 0 || row.ts >= marks[epoch - 1]) {
@@ -516,8 +521,8 @@ fn each_row_with_the_newest_row_of_its_key_at_its_time() {
             let found = right
                 .iter()
                 .filter(|(epoch, of)| *epoch <= leaves && of.word.is_some() && of.word == row.word && holds(of));
-            match found.map(|(_, of)| (of.ts, of.n)).max() {
-                Some((ts, n)) => rows.push(row!(row.word, row.n, row.ts, n, ts)),
+            match found.map(|(_, of)| (of.ts, u.position(of), of.n)).max() {
+                Some((ts, _, n)) => rows.push(row!(row.word, row.n, row.ts, n, ts)),
                 None if outer => rows.push(row!(row.word, row.n, row.ts, None::<i64>, None::<i64>)),
                 None => {}
             }
@@ -538,6 +543,6 @@ fn each_row_with_the_newest_row_of_its_key_at_its_time() {
             "WITH v AS (SELECT word, n, ts FROM u QUALIFY row_number() OVER (PARTITION BY word ORDER BY ts DESC) = 1) \
              SELECT t.word, t.n, t.ts, v.n, v.ts FROM {from}"
         );
-        check(rng, &[&t, &u], columns, &insert, rows, late);
+        check_with(None, &[&t, &u], columns, &insert, rows, late);
     });
 }

@@ -264,7 +264,8 @@ fn simulate(seed: u64, world: &Arc<World>, mut rng: StdRng) -> Result<u64, Strin
 #[test]
 fn no_row_is_lost_or_doubled_wherever_a_handover_is_interrupted() {
     let (mut seeds, mut takeovers) = (0, 0);
-    for seed in highwater_testkit::seeds(40) {
+    // Takeovers are so rare that a few seeds may have none.
+    for seed in highwater_testkit::seeds(120) {
         let mut rng = StdRng::seed_from_u64(seed);
         let swarm = Swarm::random(&mut rng);
         // A follower makes many requests before it takes over, and any failed one ends it.

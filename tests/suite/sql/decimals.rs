@@ -107,8 +107,11 @@ fn in_type(exact: &BigDecimal, name: &str) -> Option<BigDecimal> {
 #[test]
 fn a_result_is_exact_or_null_if_its_type_cannot_hold_it() {
     let expressions: Vec<_> = EXPRESSIONS.iter().chain(COERCING).collect();
-    let values = expressions.iter().map(|(sql, _)| format!("typeof({sql}), coalesce(CAST({sql} AS STRING), 'NULL')"));
-    let query = format!("SELECT concat_ws(';', CAST(id AS STRING), {}) FROM t", Vec::from_iter(values).join(", "));
+    let columns =
+        Vec::from_iter(expressions.iter().enumerate().map(|(n, (sql, _))| format!("{sql} AS c{n}"))).join(", ");
+    let values = (0..expressions.len()).map(|n| format!("typeof(c{n}), coalesce(CAST(c{n} AS STRING), 'NULL')"));
+    let values = Vec::from_iter(values).join(", ");
+    let query = format!("SELECT concat_ws(';', CAST(id AS STRING), {values}) FROM (SELECT id, {columns} FROM t)");
     for_seeds(10, |random| {
         for (types, dialect) in TYPES.into_iter().flat_map(|types| [(types, ""), (types, "SET 'dialect' = 'flink';")]) {
             let rows = Vec::from_iter((0..30).map(|_| types.map(|digits| random_decimal(random, digits))));
@@ -126,6 +129,17 @@ fn a_result_is_exact_or_null_if_its_type_cannot_hold_it() {
                         continue;
                     }
                     let expected = exact(a, b).and_then(|exact| in_type(&exact, result[0]));
+                    // PostgreSQL rounds a quotient to at least 16 significant digits, and a product has at most 38 places.
+                    if let (Some(found), Some(expected), "", "a / b" | "a * b") = (&found, &expected, dialect, *sql) {
+                        let relative =
+                            if *sql == "a / b" { expected.abs() * BigDecimal::new(1.into(), 15) } else { 0.into() };
+                        let last_place = BigDecimal::new(1.into(), expected.fractional_digit_count());
+                        assert!(
+                            (found - expected).abs() <= relative.max(last_place),
+                            "{sql} is {found} for {a} and {b}"
+                        );
+                        continue;
+                    }
                     assert_eq!(found, expected, "{dialect} {sql} is {result:?} for {a} and {b} of {types:?}");
                 }
             }

@@ -27,7 +27,7 @@ fn parse_golden(text: &str) -> BTreeMap<&str, &str> {
 }
 
 fn describe_change(definition: &Definition, recorded: &str, found: &str) -> String {
-    let plan = definition.plan(Default::default()).map_or_else(|error| error.to_string(), |plan| plan.explain_text());
+    let plan = definition.plan(&Default::default()).map_or_else(|error| error.to_string(), |plan| plan.explain_text());
     format!("{}\nwas\n{recorded}\nand is\n{found}\n{plan}\n", definition.title)
 }
 

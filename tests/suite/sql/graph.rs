@@ -363,7 +363,7 @@ fn mistakes_in_expressions_are_shown_inside_of_their_strings() {
     // The step's op is on line 19.
     check_wrong(
         &with_step("op: filter\nfrom: bids\nwhere: \"price > 'a' AND bider = 'x'\""),
-        &["21:13: 'a' is not a value of type DECIMAL(10, 2)", "21:29: unknown column 'bider' (did you mean 'bidder'?)"],
+        &["21:13: 'a' is not a value of type NUMERIC", "21:29: unknown column 'bider' (did you mean 'bidder'?)"],
     );
     check_wrong(
         &with_step("op: filter\nfrom: bids\nwhere: >-\n  price > 3\n  AND length(biddr) > 3"),

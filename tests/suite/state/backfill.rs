@@ -977,8 +977,8 @@ fn a_union_loses_the_groups_of_a_replaced_part_but_no_rows_to_an_added_one() {
 #[test]
 fn the_rows_that_a_view_keeps_of_a_source_are_the_past_of_other_queries() {
     let all = view("kept", "SELECT * FROM events");
-    // the queries of events alone
-    for query in QUERIES.iter().filter(|query| !query.contains("users")) {
+    // the queries of events alone, besides the ranking, which needs their order
+    for query in QUERIES.iter().filter(|query| !query.contains("users") && !query.contains("largest")) {
         let query = format!("SELECT * FROM ({}) AS q (k, v)", query.replace('@', "1"));
         let mut world = World::new();
         let events: Vec<_> = (0..20).map(|n| (n % 4, n % 7)).collect();

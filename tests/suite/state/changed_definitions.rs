@@ -151,7 +151,7 @@ fn frames_of_floats_are_retracted_as_they_were_emitted() {
             let run = Run::start_planned(&text, plan_with(&text, &choices, &pipeline.connectors()));
             run.wait_for_input(4);
             run.stop();
-            let is_exact = pipeline.rows().contains(&"4 2.0".to_owned());
+            let is_exact = pipeline.rows().iter().any(|row| row == "4 2" || row == "4 2.0");
             assert_eq!(is_exact, revision == Revision::Third, "{query}: {:?}", pipeline.rows());
             assert_eq!(plan(&text, &pipeline.connectors()).choices.oldest().revision, revision, "{query}");
             pipeline.start(unbounded, FOLLOW, &query, "5,7,4\n").stop();

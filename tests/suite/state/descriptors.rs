@@ -3,12 +3,13 @@
 mod random_edits;
 
 use crate::support::manifests::{manifest_of, released_manifest_of};
-use crate::support::pipeline::plan;
+use crate::support::pipeline::{plan, plan_with};
 use highwater::connector::builtin::Builtin;
 use highwater::plan::Plan;
 use highwater_checkpoint::decide::{Match, Verdict, match_states};
 use highwater_checkpoint::legacy::translate;
 use highwater_checkpoint::manifest::Manifest;
+use highwater_plan::Choices;
 use std::fs;
 
 const FOLDER: &str = "tests/suite/state/descriptors";
@@ -20,6 +21,10 @@ fn read(name: &str) -> String {
 /// Plans `statements`, which are separated by `; `, over the shared tables. The n-th SELECT is written to the table `o<n>`. A statement
 /// `old => new` edits the declarations of the tables.
 fn plan_of(statements: &str) -> Plan {
+    plan(&definition_of(statements), &Builtin::default())
+}
+
+fn definition_of(statements: &str) -> String {
     let mut text = read("tables.sql");
     let mut sinks = 0..;
     for statement in statements.split("; ") {
@@ -32,7 +37,7 @@ fn plan_of(statements: &str) -> Plan {
         }
         text += &format!("{statement};\n");
     }
-    plan(&text, &Builtin::default())
+    text
 }
 
 fn summarize(matches: &[Match]) -> String {
@@ -102,7 +107,9 @@ fn only_equivalent_queries_have_the_same_lineage() {
 fn stored_encoding_does_not_change() {
     let mut changed = String::new();
     for case in read_cases("encoding.txt") {
-        let manifest = manifest_of(&plan_of(&case[0]));
+        // An upgrade compares a checkpoint of 0.5.0 with this plan.
+        let former = Choices { has_former_values: true, ..Choices::default() };
+        let manifest = manifest_of(&plan_with(&definition_of(&case[0]), &former, &Builtin::default()));
         let descriptors = manifest.steps.iter().map(|state| serde_json::to_string(&state.descriptor).unwrap());
         let sink = &manifest.lineages["sink o0"];
         let found: Vec<String> = descriptors.chain([format!("sink {} {}", sink.rows, sink.keys_of_state)]).collect();

@@ -28,6 +28,7 @@ use highwater_operator::aggregate::windowed::{Aggregate, Feed};
 use highwater_operator::join::window_join::Join;
 use highwater_operator::ordered::rank::Rank;
 use highwater_operator::transform::Transforms;
+use highwater_plan::Position;
 use highwater_plan::operator::{MultiInputOperator, OneInput};
 use highwater_plan::{
     Action, Aggregation, Grouping, JoinKind, JoinScope, JoinSide, JoinStep, Lateness, Ranking, Route, SessionsStep,
@@ -333,7 +334,7 @@ impl Kind {
 fn wide_schema() -> SchemaRef {
     let bound = |name: &str| Arc::new(Field::new(name, event_time_type(), false));
     let own = Table::schema();
-    let fields = own.fields().iter().cloned().chain([bound("window_start"), bound("window_end")]);
+    let fields = own.fields().iter().cloned().chain([bound("window_start"), bound("window_end"), Position::field()]);
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
@@ -343,7 +344,9 @@ fn input(kind: &Kind, rows: &[Row]) -> RecordBatch {
     let bound = |add: i64| {
         Arc::new(TimestampMicrosecondArray::from_iter_values(starts.iter().map(|start| start + add))) as ArrayRef
     };
-    let columns = batch(rows).columns().iter().cloned().chain([bound(0), bound(WINDOW)]).collect();
+    // With equal positions, the values break the ties.
+    let positions = Position::UNKNOWN.column(std::iter::repeat_n(0, rows.len()));
+    let columns = batch(rows).columns().iter().cloned().chain([bound(0), bound(WINDOW), positions]).collect();
     let wide = RecordBatch::try_new(wide_schema(), columns).expect("the columns are those of the schema");
     let place = |field: &Arc<Field>| wide_schema().index_of(field.name()).expect("a column of the rows");
     let rows = wide.project(&kind.input.fields().iter().map(place).collect::<Vec<_>>()).expect("they are there");

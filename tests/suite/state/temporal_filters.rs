@@ -153,7 +153,7 @@ fn a_restored_view_keeps_its_meaning_until_it_is_recomputed() {
     world.clock.skip(3 * DAY);
     world.append(2..3);
     let warnings = plan(&text, &Builtin::default()).warnings.concat();
-    assert!(warnings.contains("--recompute") && warnings.contains("'temporal_filters'"), "{warnings}");
+    assert!(warnings.contains("--recompute") && warnings.contains("PROCTIME()"), "{warnings}");
     let run = world.start(COUNT, 2, StartOptions::default());
     wait_for_view(&run, "v", "3");
     run.stop();

@@ -8,7 +8,7 @@ use crate::json_text::{is_valid, quoted, scalar};
 use crate::postgres::texts::{session_zone, text_of};
 use crate::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringArray};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Fields};
 use datafusion_common::{Result, exec_datafusion_err, exec_err, plan_err};
 use datafusion_expr::{Expr, ScalarUDF, lit};
 use highwater_core::batch::opaque::Opaque::Variant;
@@ -144,6 +144,7 @@ fn json_texts(values: &ArrayRef) -> Result<StringArray> {
     let texts = match given {
         _ if is_variant(given) => return Ok(variant::json_texts(values)),
         DataType::List(_) => return join_lists(values, ","),
+        DataType::Struct(fields) if has_instants(given) => return join_fields(values, fields),
         DataType::Timestamp(..) => iso_times(values, Zone::UTC)?,
         _ => text_of(values, Zone::UTC)?,
     };
@@ -163,6 +164,25 @@ fn iso_times(times: &ArrayRef, zone: Zone) -> Result<StringArray> {
         text.replacen(' ', "T", 1) + if lacks_minutes { ":00" } else { "" }
     };
     Ok(text_of(times, zone)?.iter().map(|text| text.map(iso)).collect())
+}
+
+fn has_instants(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::List(element) => has_instants(element.data_type()),
+        DataType::Struct(fields) => fields.iter().any(|field| has_instants(field.data_type())),
+        other => matches!(other, DataType::Timestamp(_, Some(_))),
+    }
+}
+
+fn join_fields(rows: &ArrayRef, fields: &Fields) -> Result<StringArray> {
+    let values = rows.as_struct().columns().iter().map(json_texts).collect::<Result<Vec<_>>>()?;
+    let objects = try_by_row(std::slice::from_ref(rows), &mut |row| {
+        let members = fields.iter().zip(&values).map(|(field, json)| {
+            format!("{}:{}", quoted(field.name()), if json.is_valid(row) { json.value(row) } else { "null" })
+        });
+        Ok(format!("{{{}}}", Vec::from_iter(members).join(",")))
+    })?;
+    Ok(objects.into())
 }
 
 fn join_lists(lists: &ArrayRef, separator: &str) -> Result<StringArray> {

@@ -7,7 +7,7 @@ use crate::rowwise::Rowwise;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::DataType::{self, Decimal128, Decimal256, Float32, Float64, Utf8};
-use arrow::datatypes::Float64Type;
+use arrow::datatypes::{Float64Type, Int64Type};
 use datafusion_common::{Result, exec_err};
 use datafusion_expr::Operator::{self, Divide, Minus, Multiply, Plus};
 use datafusion_expr::{Expr, ScalarUDF};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// The function for `+`, `-`, `*` or `/` of decimals and integers. It also divides floating-point numbers, with an error for zero.
 ///
-/// The names are those that pipelines use for decimals, by which the planner's guards find divisions. No plan has both kinds.
+/// The names are those that Flink's dialect uses for decimals, by which the planner's guards find divisions. No query has both kinds.
 pub fn arithmetic(op: Operator) -> Arc<ScalarUDF> {
     let function = match op {
         Plus => Rowwise::new("add", |given| types(Plus, given), |sides, result| compute(sides, result, Plus)),
@@ -59,6 +59,14 @@ pub fn checked(name: &str, arguments: usize) -> Option<Arc<ScalarUDF>> {
         _ => return None,
     };
     Some(function.planned())
+}
+
+/// `length`, or 0 if it is negative.
+pub fn at_least_zero(length: Expr) -> Expr {
+    let values = |columns: &[ArrayRef], _: &DataType| -> Result<ArrayRef> {
+        Ok(Arc::new(columns[0].as_primitive::<Int64Type>().unary::<_, Int64Type>(|length| length.max(0))))
+    };
+    Rowwise::new("at_least_zero", |_| Ok((vec![DataType::Int64], DataType::Int64)), values).planned().call(vec![length])
 }
 
 /// Rounds a floating-point number to an integer, and a half to the even one.

@@ -30,6 +30,8 @@ const NARROW_SCALE_MAX: i8 = 6;
 /// The places that `avg` adds to those of its argument.
 const MEAN_PLACES: i8 = 4;
 
+const ROUND_MEAN: &str = "round_mean";
+
 /// The decimal type with [`DIGITS_MAX`] digits before the point.
 pub fn wide_type(scale: i8) -> DataType {
     let scale = scale.clamp(0, DIGITS_MAX);
@@ -39,6 +41,13 @@ pub fn wide_type(scale: i8) -> DataType {
 /// The type of a result that has `scale`, and a size that types do not limit.
 pub fn result_type(scale: i8) -> DataType {
     if scale <= NARROW_SCALE_MAX { Decimal128(DIGITS_MAX as u8, scale) } else { wide_type(scale) }
+}
+
+/// The decimal of 38 digits for the values of a wide one. It has at least 20 digits before the point, and at most the 30 places that every
+/// database takes.
+pub fn narrow_type(data_type: &DataType) -> Option<DataType> {
+    let (whole, scale) = places_of(data_type).filter(|_| is_wide(data_type))?;
+    Some(Decimal128(DIGITS_MAX as u8, scale.min((DIGITS_MAX - whole).clamp(18, 30))))
 }
 
 /// True for a decimal of 256 bits.
@@ -63,7 +72,7 @@ pub fn decimal_type(data_type: &DataType) -> Option<DataType> {
 
 /// The types of the operands and the result of `op`.
 pub(super) fn types(op: Operator, given: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
-    let (Some((_, left)), Some((_, right))) = (places_of(&given[0]), places_of(&given[1])) else {
+    let (Some((whole, left)), Some((_, right))) = (places_of(&given[0]), places_of(&given[1])) else {
         return type_mismatch("arithmetic", given);
     };
     let scale = match op {
@@ -71,7 +80,12 @@ pub(super) fn types(op: Operator, given: &[DataType]) -> Result<(Vec<DataType>, 
         Multiply => left.saturating_add(right),
         _ => left.max(right),
     };
-    let result = if given.iter().any(is_wide) { wide_type(scale) } else { result_type(scale) };
+    let result = match op {
+        // The fewer digits it can have before the point, the more places it keeps when it is narrowed.
+        Divide => Decimal256((whole.saturating_add(right).clamp(1, DIGITS_MAX) + scale) as u8, scale),
+        _ if given.iter().any(is_wide) => wide_type(scale),
+        _ => result_type(scale),
+    };
     Ok((given.iter().filter_map(decimal_type).collect(), result))
 }
 
@@ -93,7 +107,7 @@ pub(super) fn compute(columns: &[ArrayRef], result: &DataType, op: Operator) -> 
 pub fn round_mean(mean: Expr) -> Expr {
     let types = |given: &[DataType]| match *given {
         [Decimal256(_, scale)] => Ok((given.to_vec(), wide_type(scale - MEAN_PLACES))),
-        _ => type_mismatch("round_mean", given),
+        _ => type_mismatch(ROUND_MEAN, given),
     };
     let values = |columns: &[ArrayRef], result: &DataType| {
         let means = numbers(&columns[0])?;
@@ -103,7 +117,12 @@ pub fn round_mean(mean: Expr) -> Expr {
             Ok(mean.at_scale(places).and_then(|rounded| scaled(rounded, places, scale)))
         })
     };
-    Rowwise::new("round_mean", types, values).planned().call(vec![mean])
+    Rowwise::new(ROUND_MEAN, types, values).planned().call(vec![mean])
+}
+
+/// True for a result of [`round_mean`].
+pub fn is_rounded_mean(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.name() == ROUND_MEAN)
 }
 
 /// Builds a column of the wide type `result`. Given a row and the scale, `value` returns the unscaled result, or None if it is too large.

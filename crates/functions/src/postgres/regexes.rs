@@ -1,17 +1,50 @@
-//! `regexp_matches` and `regexp_split_to_array`, with PostgreSQL's flags and its treatment of empty matches.
+//! `regexp_matches` and `regexp_split_to_array`, with PostgreSQL's flags and its treatment of empty matches, and the replacements of
+//! `regexp_replace`.
 
 use crate::arguments::{coerce_arguments, texts, try_by_row};
 use crate::rowwise::Rowwise;
 use crate::text::regexes::compile;
-use arrow::array::{ArrayRef, ListBuilder, StringBuilder};
+use arrow::array::{ArrayRef, ListBuilder, StringArray, StringBuilder};
 use arrow::datatypes::DataType::{self, Utf8};
 use datafusion_common::{Result, exec_datafusion_err, exec_err};
-use datafusion_expr::ScalarUDF;
+use datafusion_expr::{Expr, ScalarUDF};
 use regex::{Captures, Regex};
 use std::sync::Arc;
 
-pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
-    let matches = Rowwise::new(
+/// The name of the function that [`replacement`] calls.
+pub const REPLACEMENT: &str = "replacement";
+
+/// Translates the replacement `text` of `regexp_replace`: `\&` is the match, and `$` is plain text unless it names a group of `pattern`.
+pub fn replacement(text: Expr, pattern: Expr) -> Expr {
+    let values = |columns: &[ArrayRef], _: &DataType| -> Result<ArrayRef> {
+        let translated = try_by_row(columns, &mut |row| {
+            let (text, pattern) = (texts(columns, 0).value(row), texts(columns, 1).value(row));
+            let regex = if text.contains('$') { compile(pattern, pattern.to_owned())? } else { None };
+            let mut parts = text.split('$');
+            let mut translated = parts.next().unwrap_or_default().to_owned();
+            for part in parts {
+                translated += if regex.as_ref().is_some_and(|regex| names_group(part, regex)) { "$" } else { "$$" };
+                translated += part;
+            }
+            Ok(translated.replace("\\&", "${0}"))
+        })?;
+        Ok(Arc::new(StringArray::from(translated)))
+    };
+    Rowwise::new(REPLACEMENT, |_| Ok((vec![Utf8; 2], Utf8)), values).planned().call(vec![text, pattern])
+}
+
+/// True if `text`, which follows a `$`, begins with the number or the name of a group of `regex`.
+fn names_group(text: &str, regex: &Regex) -> bool {
+    let name = text.trim_start_matches('{').split(|next: char| !next.is_alphanumeric() && next != '_').next();
+    match name.map(str::parse::<usize>) {
+        Some(Ok(number)) => (1..regex.captures_len()).contains(&number),
+        _ => regex.capture_names().flatten().any(|known| Some(known) == name),
+    }
+}
+
+/// `regexp_matches`.
+pub fn matches() -> Arc<ScalarUDF> {
+    Rowwise::new(
         "regexp_matches",
         |given| coerce_arguments("regexp_matches", given, &[Utf8, Utf8, Utf8], 1, list_of(list_of(Utf8))),
         |columns, _| list_matches(columns),
@@ -20,7 +53,11 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
         "regexp_matches(text, pattern [, flags])",
         "Returns the groups of the first match as an ARRAY, or of each match with the flag g: as rows in a select list or in FROM.",
         "regexp_matches('a=1 b=2', '(.)=(.)', 'g')",
-    );
+    )
+    .planned()
+}
+
+pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     let split = Rowwise::new(
         "regexp_split_to_array",
         |given| coerce_arguments("regexp_split_to_array", given, &[Utf8, Utf8, Utf8], 1, list_of(Utf8)),
@@ -31,7 +68,7 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
         "Returns the parts of a text between the matches of a regular expression.",
         "regexp_split_to_array('a, b,c', ', *') = ARRAY['a', 'b', 'c']",
     );
-    vec![matches.planned(), split.planned()]
+    vec![matches(), split.planned()]
 }
 
 fn list_of(element: DataType) -> DataType {

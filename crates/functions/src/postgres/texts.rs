@@ -78,40 +78,61 @@ pub(crate) fn text_of(values: &ArrayRef, zone: Zone) -> Result<StringArray> {
     })
 }
 
-/// Reads `text` for a cast to `target`, if that is a date, a timestamp or an interval. The result may still need the cast.
-pub fn from_text(text: &Expr, target: &DataType, zone: Zone) -> Option<Expr> {
-    let function = match target {
-        DataType::Date32 | DataType::Timestamp(_, None) => {
-            Rowwise::new("read_timestamp", |_| Ok((vec![Utf8; 2], TIMESTAMP)), read_times)
-        }
-        DataType::Timestamp(..) => {
-            Rowwise::new("read_timestamptz", |_| Ok((vec![Utf8; 2], instant_type())), read_times)
-        }
-        DataType::Interval(_) => Rowwise::new("read_interval", |_| Ok((vec![Utf8; 2], INTERVAL)), read_intervals),
+/// Reads `text` for a cast to `target`, if that is a date, a timestamp or an interval. The result may still need the cast. If that
+/// `is_lenient`, an invalid text is NULL.
+pub fn from_text(text: &Expr, target: &DataType, zone: Zone, is_lenient: bool) -> Option<Expr> {
+    let local = |_: &[DataType]| Ok((vec![Utf8; 2], TIMESTAMP));
+    let instant = |_: &[DataType]| Ok((vec![Utf8; 2], instant_type()));
+    let interval = |_: &[DataType]| Ok((vec![Utf8; 2], INTERVAL));
+    let function = match (target, is_lenient) {
+        (DataType::Date32, false) => Rowwise::new("read_date", local, read_dates::<false>),
+        (DataType::Date32, true) => Rowwise::new("try_read_date", local, read_dates::<true>).partial(),
+        (DataType::Timestamp(_, None), false) => Rowwise::new("read_timestamp", local, read_times::<false>),
+        (DataType::Timestamp(_, None), true) => Rowwise::new("try_read_timestamp", local, read_times::<true>).partial(),
+        (DataType::Timestamp(..), false) => Rowwise::new("read_timestamptz", instant, read_times::<false>),
+        (DataType::Timestamp(..), true) => Rowwise::new("try_read_timestamptz", instant, read_times::<true>).partial(),
+        (DataType::Interval(_), false) => Rowwise::new("read_interval", interval, read_intervals::<false>),
+        (DataType::Interval(_), true) => Rowwise::new("try_read_interval", interval, read_intervals::<true>).partial(),
         _ => return None,
     };
-    Some(function.planned().call(vec![datafusion_expr::cast(text.clone(), Utf8), lit(zone.to_string())]))
+    let text = datafusion_expr::cast(text.clone(), Utf8);
+    Some(function.transparent().planned().call(vec![text, lit(zone.to_string())]))
 }
 
-fn read_times(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+fn read_dates<const IS_LENIENT: bool>(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let dates = texts(columns, 0).iter().map(|text| {
+        let Some(text) = text else { return Ok(None) };
+        let date = datetime::parse_date(text.trim());
+        if date.is_some() || IS_LENIENT { Ok(date) } else { Err(invalid(text, "a date", "2026-01-01")) }
+    });
+    times_of(dates.collect::<Result<_>>()?, result)
+}
+
+fn read_times<const IS_LENIENT: bool>(columns: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let zone = session_zone(columns)?;
-    let times = try_by_row(columns, &mut |row| {
-        let text = texts(columns, 0).value(row);
-        let (local, instant) = datetime::parse_timestamp(text.trim(), zone)
-            .ok_or_else(|| invalid(text, "a time", "2026-01-01 00:00:00"))?;
-        Ok(if *result == TIMESTAMP { local } else { instant })
-    })?;
-    times_of(times.into(), result)
+    let is_local = *result == TIMESTAMP;
+    let times = texts(columns, 0).iter().map(|text| {
+        let Some(text) = text else { return Ok(None) };
+        let time =
+            datetime::parse_timestamp(text.trim(), zone).map(|(local, instant)| if is_local { local } else { instant });
+        if time.is_some() || IS_LENIENT { Ok(time) } else { Err(invalid(text, "a time", "2026-01-01 00:00:00")) }
+    });
+    times_of(times.collect::<Result<_>>()?, result)
 }
 
-fn read_intervals(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let intervals = try_by_row(columns, &mut |row| {
-        let text = texts(columns, 0).value(row);
-        datetime::parse_interval(text.trim())
-            .and_then(|(months, days, micros)| Some(IntervalMonthDayNano::new(months, days, micros.checked_mul(1000)?)))
-            .ok_or_else(|| invalid(text, "an interval", "1 day 02:30:00"))
-    })?;
-    Ok(Arc::new(IntervalMonthDayNanoArray::from(intervals)))
+fn read_intervals<const IS_LENIENT: bool>(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let intervals = texts(columns, 0).iter().map(|text| {
+        let Some(text) = text else { return Ok(None) };
+        let interval = datetime::parse_interval(text.trim()).and_then(|(months, days, micros)| {
+            Some(IntervalMonthDayNano::new(months, days, micros.checked_mul(1000)?))
+        });
+        if interval.is_some() || IS_LENIENT {
+            Ok(interval)
+        } else {
+            Err(invalid(text, "an interval", "1 day 02:30:00"))
+        }
+    });
+    Ok(Arc::new(intervals.collect::<Result<IntervalMonthDayNanoArray>>()?))
 }
 
 fn invalid(text: &str, wanted: &str, example: &str) -> DataFusionError {

@@ -9,7 +9,7 @@ use crate::temporal::units::{
 };
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array};
 use arrow::datatypes::DataType::{self, Float64, Utf8};
-use arrow::datatypes::{Int64Type, IntervalMonthDayNanoType};
+use arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNanoType};
 use chrono::Datelike;
 use datafusion_common::{Result, exec_datafusion_err};
 use datafusion_expr::{Expr, ScalarUDF, cast, lit};
@@ -34,6 +34,24 @@ pub fn instant(local: Expr, zone: Expr) -> Expr {
         |columns, result| map_times(columns, result, &|_, time, zone| Some(zone.instant(time))),
     );
     function.planned().call(vec![cast(local, TIMESTAMP), zone])
+}
+
+/// `to_timestamp(seconds)`.
+pub fn instant_of_seconds(seconds: Expr) -> Expr {
+    let types =
+        |given: &[DataType]| Ok((vec![if given[0].is_integer() { DataType::Int64 } else { Float64 }], instant_type()));
+    let values = |columns: &[ArrayRef], result: &DataType| {
+        let too_large = || exec_datafusion_err!("a time is out of range: to_timestamp takes seconds");
+        let checked = |micros: Option<i64>| micros.ok_or_else(too_large);
+        let micros = match columns[0].as_primitive_opt::<Int64Type>() {
+            Some(seconds) => seconds.try_unary(|seconds| checked(seconds.checked_mul(1_000_000)))?,
+            None => columns[0].as_primitive::<Float64Type>().try_unary(|seconds| {
+                checked(arrow::compute::kernels::cast::num_cast((seconds * 1e6).round_ties_even()))
+            })?,
+        };
+        times_of(micros, result)
+    };
+    Rowwise::new("instant_of_seconds", types, values).planned().call(vec![seconds])
 }
 
 /// `instant + interval`. Months and days are those of the calendar in `zone`, so a day may have 23 or 25 hours.
@@ -98,7 +116,8 @@ pub fn round_time(time: Expr, unit_micros: i64) -> Expr {
     let values = |columns: &[ArrayRef], result: &DataType| {
         let units = columns[1].as_primitive::<Int64Type>();
         map_times(columns, result, &|row, time, _| {
-            let time = time.checked_add(units.value(row) / 2)?;
+            // PostgreSQL rounds a half away from the beginning of 2000.
+            let time = time.checked_add(units.value(row) / 2 - i64::from(time < 946_684_800_000_000))?;
             time.checked_sub(time.rem_euclid(units.value(row)))
         })
     };

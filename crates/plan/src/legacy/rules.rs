@@ -193,8 +193,8 @@ impl Rules {
     }
 }
 
-/// An older meaning that 0.4.0 and 0.5.0 gave to a query or a column with the current rules, because they refused it
-/// otherwise or a retired setting asked for it. Only a start from a checkpoint finds one, in `src/legacy/fallbacks.rs`.
+/// An older meaning that 0.4.0 and 0.5.0 gave to a query or a column with the current rules, and that its stored state
+/// depends on. Only a start from a checkpoint finds one, in `src/legacy/fallbacks.rs`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fallback {
@@ -202,6 +202,11 @@ pub enum Fallback {
     ComparesOnArrival(String),
     /// The queries that write this table have [`Old::ChangesOfClosedWindows`].
     ClosedWindows(String),
+    /// The query of this table or view breaks ties by value, because its stored rows have no positions.
+    TiesByValue(String),
+    /// The pipeline has [`Choices::has_former_values`](crate::Choices::has_former_values), because the corrected values have other
+    /// types than its stored state, or a changelog without a key has the former ones.
+    FormerValues,
     /// This table's column has the type of [`Old::LossyInference`]. Checkpoints lack the columns of databases and lakes.
     LossyType(String, String),
     /// Planning replaces this by a [`Fallback::LossyType`] for each column to which it makes a difference.

@@ -5,6 +5,8 @@
 //!
 //! A change of the language raises [`Definition::LANGUAGE`], and adds a step to [`Draft::migrated`].
 
+mod carets;
+
 use super::inspect::Draft;
 use crate::cluster::record::Definition;
 use highwater_core::bundle::Bundle;
@@ -18,13 +20,21 @@ use std::ops::Range;
 use std::path::Path;
 
 /// The settings of language 0 that are gone, each with its retired values and the effect that such a value keeps.
-const RETIRED: [(&str, &[&str], Option<RetiredSetting>); 4] = [
+const RETIRED: [(&str, &[&str], Option<RetiredSetting>); 5] = [
     // The checkpoint has the rules of each query.
     ("plan_revision", &["1", "2", "3"], None),
     ("schema_inference", &["legacy"], Some(RetiredSetting::LossyInference)),
     ("python.loading", &["project"], None),
     ("python.loading", &["legacy"], Some(RetiredSetting::FunctionsWithoutProject)),
+    ("temporal_filters", &["never"], None),
 ];
+
+/// A setting with a value of language 0, and the value that means the same now.
+const RESPELLED: (&str, &str, &str) = ("temporal_filters", "all", "true");
+
+fn is_respelled(name: &str, value: &str) -> bool {
+    name.eq_ignore_ascii_case(RESPELLED.0) && value.trim().eq_ignore_ascii_case(RESPELLED.1)
+}
 
 impl Draft {
     /// This draft in the current language.
@@ -39,10 +49,13 @@ impl Draft {
         let mut removal = Removal::default();
         let is_yaml = [".yaml", ".yml"].iter().any(|ending| self.file.to_lowercase().ends_with(ending));
         let text = migrate_file(self.text.as_bytes(), |text| {
-            if is_yaml { removal.in_yaml(text) } else { removal.in_sql(text, &mut self.files) }
+            if is_yaml { carets::in_yaml(&removal.in_yaml(text)) } else { removal.in_sql(text, &mut self.files) }
         });
         self.text = text.unwrap_or(std::mem::take(&mut self.text));
         self.settings.retain(|name, value| !removal.takes(name, value));
+        for (_, value) in self.settings.iter_mut().filter(|(name, value)| is_respelled(name, value)) {
+            RESPELLED.2.clone_into(value);
+        }
         let marks = removal.effects.into_values().flatten().map(|effect| (effect.mark().to_owned(), Vec::new()));
         self.files.0.extend(marks);
     }
@@ -74,18 +87,19 @@ impl Removal {
         tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
 
         let at = |Location { line, column }| offset(sql, line as usize, column as usize - 1);
-        let mut removed = Vec::new();
+        let (mut removed, mut respelled) = (Vec::new(), Vec::new());
         for statement in tokens.split(|token| token.token == Token::SemiColon) {
             match statement {
                 [first, path] if text_of(first).eq_ignore_ascii_case("INCLUDE") => self.include(&text_of(path), files),
                 [first, name @ .., _, value] if text_of(first).eq_ignore_ascii_case("SET") => {
-                    let is_retired = self.takes(&name.iter().map(text_of).collect::<String>(), &text_of(value));
-                    removed.extend(is_retired.then(|| at(first.span.start)..at(value.span.end)));
+                    let (name, end) = (name.iter().map(text_of).collect::<String>(), at(value.span.end));
+                    removed.extend(self.takes(&name, &text_of(value)).then(|| at(first.span.start)..end));
+                    respelled.extend(is_respelled(&name, &text_of(value)).then(|| at(value.span.start)..end));
                 }
                 _ => {}
             }
         }
-        blank(sql, &removed)
+        carets::in_sql(&edited(sql, &removed, &respelled))
     }
 
     /// Migrates the included file at `path`. Its folder depends on links that are gone, so only its name is compared.
@@ -115,18 +129,18 @@ impl Removal {
         let entries = &events[start + 2..start + length];
 
         let at = |marker: Marker| offset(yaml, marker.line(), marker.col());
-        let mut removed = Vec::new();
+        let (mut removed, mut respelled) = (Vec::new(), Vec::new());
         for (index, entry) in entries.chunks(2).enumerate() {
-            if let [(Event::Scalar(name, ..), first), (Event::Scalar(value, ..), last)] = entry
-                && self.takes(name, value)
-            {
+            let [(Event::Scalar(name, ..), first), (Event::Scalar(value, ..), last)] = entry else { continue };
+            respelled.extend(is_respelled(name, value).then(|| at(last.start)..at(last.end)));
+            if self.takes(name, value) {
                 // A comma may stand before the next entry.
                 let end = entries.get(2 * index + 2).map_or(last.end, |(_, next)| next.start);
                 removed.push(at(first.start)..at(end));
             }
         }
 
-        let mut migrated = blank(yaml, &removed);
+        let mut migrated = edited(yaml, &removed, &respelled);
         let has_braces = yaml[at(events[start + 1].1.start)..].starts_with('{');
         // Without braces, a mapping that has lost all its entries would be null.
         if let Some(first) = removed.first().filter(|_| !has_braces && 2 * removed.len() == entries.len()) {
@@ -166,10 +180,18 @@ fn offset(text: &str, line: usize, characters: usize) -> usize {
     start + text[start..].chars().take(characters).map(char::len_utf8).sum::<usize>()
 }
 
-/// `text` with spaces in the `ranges`, but with all its lines.
-fn blank(text: &str, ranges: &[Range<usize>]) -> String {
-    let is_removed = |position: usize| ranges.iter().any(|range| range.contains(&position));
-    text.char_indices().map(|(position, own)| if own != '\n' && is_removed(position) { ' ' } else { own }).collect()
+/// `text` with spaces in the `removed` ranges, but with all its lines, and with the new value of [`RESPELLED`] in the others.
+fn edited(text: &str, removed: &[Range<usize>], respelled: &[Range<usize>]) -> String {
+    let mut edited = String::with_capacity(text.len());
+    for (position, own) in text.char_indices() {
+        match respelled.iter().find(|range| range.contains(&position)) {
+            Some(range) if range.start == position => edited += &format!("'{}'", RESPELLED.2),
+            Some(_) => {}
+            None if own != '\n' && removed.iter().any(|range| range.contains(&position)) => edited.push(' '),
+            None => edited.push(own),
+        }
+    }
+    edited
 }
 
 #[cfg(test)]
@@ -195,6 +217,31 @@ mod tests {
     }
 
     #[test]
+    fn all_temporal_filters_are_true_now() {
+        for (file, text, expected) in [
+            ("p.sql", "SET 'temporal_filters' = 'all'; SELECT 'all'", "SET 'temporal_filters' = 'true'; SELECT 'all'"),
+            ("p.yaml", "pipeline:\n  temporal_filters: all\n", "pipeline:\n  temporal_filters: 'true'\n"),
+        ] {
+            let migrated = draft(file, text, &[], &[("temporal_filters", "all")]).migrated();
+            assert_eq!((migrated.text.as_str(), migrated.settings["temporal_filters"].as_str()), (expected, "true"));
+        }
+    }
+
+    #[test]
+    fn a_caret_between_integers_stays_the_exclusive_or() {
+        let table = "CREATE TABLE t (n INT, d DOUBLE);";
+        for (written, expected) in [
+            ("n ^ 2, (n)^-1, '^a', d ^ 2, n ^ 0.5", "n # 2, (n)# -1, '^a', d ^ 2, n ^ 0.5"),
+            ("1 -- a ^ b", "1 -- a ^ b"),
+        ] {
+            let migrated = draft("p.sql", &format!("{table} SELECT {written}"), &[], &[]).migrated();
+            assert_eq!(migrated.text, format!("{table} SELECT {expected}"));
+        }
+        let yaml = "steps:\n  - where: s ~ '^a' AND n ^ 2 = 1\n    options: { delimiter: a^b }\n";
+        assert_eq!(draft("p.yaml", yaml, &[], &[]).migrated().text, yaml.replace("n ^ 2", "n#  2"));
+    }
+
+    #[test]
     fn each_retired_setting_is_removed_wherever_it_stands() {
         let lossy = Some(RetiredSetting::LossyInference.mark());
         let without_project = Some(RetiredSetting::FunctionsWithoutProject.mark());
@@ -204,6 +251,7 @@ mod tests {
             ("plan_revision", "3", None),
             ("schema_inference", "legacy", lossy),
             ("python.loading", "project", None),
+            ("temporal_filters", "never", None),
             ("python.loading", "legacy", without_project),
         ] {
             let set = format!("SET '{name}' = '{value}'");

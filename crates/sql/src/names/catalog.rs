@@ -9,6 +9,7 @@ use super::values::arithmetic::Arithmetic;
 use super::values::external_aggregates::ExternalAggregate;
 use super::values::flink::Precisions;
 use super::values::other_types::InferredTypes;
+use super::values::postgres::derived_types::PostgresType;
 use super::values::postgres::{self, PostgresOperators};
 use super::values::variant_origins::InferredTables;
 use super::values::variants::VariantOperators;
@@ -16,11 +17,12 @@ use super::values::{flink_casts, lambdas};
 use crate::text::calls;
 use crate::text::reads::Reads;
 use crate::text::settings::Dialect;
-use crate::text::types::arrow_type;
+use crate::text::types::{ANY_DECIMAL, arrow_type, with_digits};
 use crate::text::walk::walk;
 use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion_common::config::ConfigOptions;
 use datafusion_common::{DFSchema, Result, TableReference, plan_err};
+use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::{
     ContextProvider, ExprPlanner, PlannerResult, RawFieldAccessExpr, RelationPlanner, TypePlanner,
 };
@@ -30,6 +32,7 @@ use datafusion_expr::{
 use datafusion_functions::core::planner::CoreFunctionPlanner;
 use highwater_core::error::{Cause, Error, nearest};
 use highwater_functions::{self as functions, FlinkCalls, large_results};
+use highwater_pgtext::Zone;
 use highwater_plan::expr::{AggregateFunction, ScalarFunction};
 use highwater_plan::operator::CustomOperator;
 use highwater_plan::{KeyedFunction, Old, Rules};
@@ -48,13 +51,20 @@ pub(crate) struct Catalog {
     pub temporal_views: BTreeMap<String, Arc<ViewDef>>,
     /// True if the statement that is being planned has temporal filters, unless its rules are too old.
     pub wants_temporal_filters: bool,
-    /// True if the other comparisons with `now()` follow the clock, too, where a statement has temporal filters.
-    pub follows_clock_everywhere: bool,
+    /// The types that the columns of views have in PostgreSQL, by the view's name.
+    pub postgres_types: BTreeMap<String, Vec<PostgresType>>,
+    /// The time zone of a session of the PostgreSQL port; None elsewhere.
+    session_zone: Option<Zone>,
+    /// See [`Choices::has_former_values`](highwater_plan::Choices::has_former_values).
+    pub has_former_values: bool,
     scalars: Arc<BTreeMap<String, Arc<ScalarUDF>>>,
     aggregates: Arc<BTreeMap<String, Arc<AggregateUDF>>>,
     windows: Arc<BTreeMap<String, Arc<WindowUDF>>>,
     higher_order: Arc<BTreeMap<String, Arc<HigherOrderUDF>>>,
+    /// Those of the dialect, and then `common_planners`.
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
+    common_planners: Vec<Arc<dyn ExprPlanner>>,
+    flink_calls: Option<Arc<dyn ExprPlanner>>,
     /// `user_relation_planners`, then those that `planners_of` gives for the rules.
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
     /// Planners of user-defined table functions: keyed functions, and the embedding program's operators.
@@ -143,7 +153,56 @@ impl Catalog {
     pub fn set_rules(&mut self, rules: Rules) {
         self.rules = rules;
         self.options.sql_parser.parse_float_as_decimal = !rules.has(Old::DoubleLiterals);
+        // `inner_orders` follows these, and then drops them
+        self.options.sql_parser.enable_subquery_sort_elimination = rules.is_old();
         self.choose_relation_planners();
+        self.choose_expr_planners();
+    }
+
+    /// True if expressions have PostgreSQL's values in the statement that is being planned.
+    pub fn has_postgres_values(&self) -> bool {
+        self.has_postgres_values_by(self.rules)
+    }
+
+    /// The same for a statement with these `rules`.
+    pub fn has_postgres_values_by(&self, rules: Rules) -> bool {
+        self.dialect == Dialect::Highwater && !self.has_former_values && !rules.is_old()
+    }
+
+    /// The time zone of the session, if this is a query of the PostgreSQL port.
+    pub fn session_zone(&self) -> Option<Zone> {
+        self.session_zone
+    }
+
+    /// Plans a query of the PostgreSQL port, in a session with this `zone`.
+    pub fn set_session_zone(&mut self, zone: Zone) {
+        self.session_zone = Some(zone);
+        self.choose_expr_planners();
+    }
+
+    /// True if `plan` is that of a version of the view `name`.
+    pub fn is_plan_of_view(&self, name: &str, plan: &LogicalPlan) -> bool {
+        let versions = [&self.views, &self.current_views, &self.temporal_views];
+        versions.into_iter().filter_map(|views| views.get(name)).any(|view| view.plan == *plan)
+    }
+
+    /// `declared` with digits for each NUMERIC that was written without any.
+    pub fn with_digits(&self, declared: &DataType) -> DataType {
+        let digits =
+            if self.has_postgres_values() { DataType::Decimal128(38, 18) } else { DataType::Decimal128(10, 0) };
+        with_digits(declared, &digits)
+    }
+
+    fn choose_expr_planners(&mut self) {
+        let (is_port, has_postgres_values) = (self.session_zone.is_some(), self.has_postgres_values());
+        let mut own: Vec<Arc<dyn ExprPlanner>> = Vec::new();
+        if has_postgres_values {
+            own.push(Arc::new(PostgresOperators { is_port }));
+        }
+        own.extend(self.flink_calls.clone());
+        own.push(Arc::new(Arithmetic(self.dialect)));
+        own.push(Arc::new(VariantOperators { is_port, has_postgres_values }));
+        self.expr_planners = [own, self.common_planners.clone()].concat();
     }
 
     /// True if comparisons with `now()` follow the clock in the statement that is being planned.
@@ -177,15 +236,16 @@ impl Catalog {
             current_views: BTreeMap::new(),
             temporal_views: BTreeMap::new(),
             wants_temporal_filters: false,
-            follows_clock_everywhere: false,
+            postgres_types: BTreeMap::new(),
+            session_zone: None,
+            has_former_values: false,
             scalars: Arc::default(),
             aggregates: Arc::default(),
             windows: Arc::default(),
             higher_order: Arc::new(lambdas::all().map(|function| (function.name().to_owned(), function)).collect()),
-            expr_planners: vec![
-                // must be first: `set_dialect` replaces it
-                Arc::new(Arithmetic(Dialect::default())),
-                Arc::new(VariantOperators { is_postgres: false }),
+            expr_planners: Vec::new(),
+            flink_calls: None,
+            common_planners: vec![
                 Arc::new(FieldOfRow(CoreFunctionPlanner::default())),
                 Arc::new(CoreFunctionPlanner::default()),
                 Arc::new(datafusion_functions_nested::planner::NestedFunctionPlanner),
@@ -240,6 +300,7 @@ impl Catalog {
         for function in datafusion_functions_window::all_default_window_functions() {
             Arc::make_mut(&mut catalog.windows).insert(function.name().to_owned(), function);
         }
+        catalog.set_rules(Rules::default());
         catalog
     }
 
@@ -307,11 +368,6 @@ impl Catalog {
 
     /// Resolves names whose meaning differs between systems as `dialect` does. A switch to another dialect cannot be undone.
     pub fn set_dialect(&mut self, dialect: Dialect) {
-        if let Dialect::Postgres(_) = dialect {
-            self.dialect = dialect;
-            self.expr_planners.insert(0, Arc::new(PostgresOperators));
-            self.expr_planners.insert(1, Arc::new(VariantOperators { is_postgres: true }));
-        }
         if dialect != Dialect::Flink || self.dialect == dialect {
             return;
         }
@@ -319,8 +375,8 @@ impl Catalog {
         self.add_scalars(functions::of_flink());
         self.add_aggregates(functions::aggregates_of_flink());
         let syntax = ["date_part", "substr", "overlay"].map(|name| Arc::clone(&self.scalars[name]));
-        self.expr_planners[0] = Arc::new(Arithmetic(dialect));
-        self.expr_planners.insert(0, Arc::new(FlinkCalls::new(syntax)));
+        self.flink_calls = Some(Arc::new(FlinkCalls::new(syntax)));
+        self.choose_expr_planners();
         // NULL is less than all values
         self.options.sql_parser.default_null_ordering = "nulls_min".into();
     }
@@ -364,8 +420,9 @@ impl Catalog {
     /// Adds an aggregate function whose results are those of `result` for its `states`.
     pub fn add_external_aggregate(&mut self, states: &AggregateFunction, result: &ScalarFunction) {
         self.add_aggregate(states);
-        self.expr_planners
+        self.common_planners
             .push(Arc::new(ExternalAggregate { name: states.name().to_owned(), result: result.planned() }));
+        self.choose_expr_planners();
     }
 
     /// Adds a keyed function.
@@ -466,10 +523,15 @@ impl ContextProvider for Catalog {
     }
 
     fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
-        Some(Arc::new(Types(self.dialect)))
+        let numeric = self.with_digits(&ANY_DECIMAL);
+        let (has_postgres_values, is_port) = (self.has_postgres_values(), self.session_zone.is_some());
+        Some(Arc::new(Types { numeric, has_postgres_values, is_port }))
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        if name == postgres::MARKER {
+            return self.has_postgres_values().then(functions::temporal::times::date_part);
+        }
         if name == flink_casts::MARKER {
             return self.casts_as_flink().then(functions::cast::narrowing::to_integer);
         }
@@ -522,16 +584,21 @@ impl ContextProvider for Catalog {
 
 /// Gives type names in casts the same meaning as in CREATE TABLE.
 #[derive(Debug)]
-struct Types(Dialect);
+struct Types {
+    /// The type of NUMERIC without digits, also within another type.
+    numeric: DataType,
+    has_postgres_values: bool,
+    is_port: bool,
+}
 
 impl TypePlanner for Types {
     fn plan_type_field(&self, sql_type: &SqlType) -> Result<Option<FieldRef>> {
-        if let Dialect::Postgres(_) = self.0
-            && let Some(target) = postgres::cast_target(sql_type)
+        if self.has_postgres_values
+            && let Some(target) = postgres::cast_target(sql_type, self.is_port)
         {
             return Ok(Some(Arc::new(target)));
         }
-        let data_type = arrow_type(sql_type).map_err(to_datafusion)?;
+        let data_type = with_digits(&arrow_type(sql_type).map_err(to_datafusion)?, &self.numeric);
         Ok(Some(Arc::new(Field::new("", data_type, true))))
     }
 }

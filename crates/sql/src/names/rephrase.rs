@@ -182,9 +182,6 @@ pub(crate) fn rephrase(error: &DataFusionError) -> Error {
             SchemaError::FieldNotFound { field, valid_fields } => {
                 let names: Vec<&str> = valid_fields.iter().map(|field| field.name()).collect();
                 let help = match nearest_column(error) {
-                    _ if field.name().ends_with(['#', '@']) => {
-                        "write a space before an operator that begins with # or @".into()
-                    }
                     Some(near) => format!("did you mean '{near}'?"),
                     None if WINDOW_COLUMNS.contains(&field.name()) => {
                         "this column comes from a window function: FROM tumble(table, time, INTERVAL '1' MINUTE)".into()
@@ -265,6 +262,7 @@ fn sql(arrow: &str) -> String {
     match arrow.trim() {
         "Timestamp(µs)" => "TIMESTAMP".into(),
         text => match text.parse::<DataType>() {
+            Ok(DataType::Decimal256(..)) => "NUMERIC".into(),
             Ok(data_type) => type_name(&data_type),
             Err(_) => text.replace("Utf8", "STRING").replace("Int64", "BIGINT").replace("Int32", "INT"),
         },

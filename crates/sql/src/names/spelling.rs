@@ -37,7 +37,7 @@ pub(crate) struct Spellings {
     /// The targets of the casts in views and computed columns.
     casts: Vec<DataType>,
     /// True if the tables are the materialized views of a running pipeline.
-    pub(super) has_served_views: bool,
+    pub has_served_views: bool,
 }
 
 /// The prefix of the keys under which the schema of a materialized view has the declarations of its columns. They are not attached to the

@@ -215,19 +215,23 @@ impl Planner<'_> {
             .help(format!("{rewrite}{ttl}; or allow it: SET 'unbounded_state' = 'true'")))
     }
 
-    /// Says how to give the rows of `source` a time to live. The hint comes first, because the setting changes other queries, too.
+    /// Says how to give the rows of `source` a time to live. Only for a view may that be one which retracts results.
     fn ttl_advice(&self, source: &SourceStep) -> String {
         let table = &source.table;
         let hint = format!("SELECT /*+ STATE_TTL('{table}' = '1 day') */ …, with the table's alias if it has one");
         // in Flink's dialect the hint goes by processing time
-        let lacks_time = source.time.is_none() && (self.env.dialect != Dialect::Flink || self.state_ttl().is_some());
-        match (lacks_time, self.state_ttl()) {
+        let is_flink = self.env.dialect == Dialect::Flink;
+        match (source.time.is_none(), self.state_ttl()) {
             (true, Some(_)) => format!("declare a WATERMARK for table '{table}', since 'state_ttl' goes by event time"),
-            (true, None) => format!("declare a WATERMARK for table '{table}', and keep only its recent rows: {hint}"),
             (false, Some(_)) => format!("keep only recent rows: {hint}"),
-            (false, None) => format!(
-                "keep only recent rows: {hint} (SET 'state_ttl' does so for all queries, and changes their results)"
-            ),
+            _ if is_flink => format!("keep only recent rows: {hint}"),
+            (true, None) if self.query.serves => {
+                format!("declare a WATERMARK for table '{table}', and keep only its recent rows: {hint}")
+            }
+            (false, None) if self.query.serves => format!("keep only recent rows: {hint}"),
+            (_, None) => "forget the state that has not changed for a day, in all queries: SET 'table.exec.state.ttl' = '1 day', \
+                          which deletes no written row"
+                .to_owned(),
         }
     }
 

@@ -1,5 +1,5 @@
 //! The order of rows, where results depend on it: arrival positions, and the breaking of ties.
 
-mod ordered;
+pub(super) mod ordered;
 pub(super) mod positions;
 mod stable_positions;

@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 pub(super) enum Requirement {
     /// This node needs the positions of its input.
     OrderedInput(LogicalPlan),
+    /// This node needs the positions of its append-only input only to break ties.
+    TiedInput(LogicalPlan),
     /// A scan needs positions from the table or shared view with this name.
     OrderedScan(String, Carry),
     /// The sink of the table with this name needs positions. That depends on the keys and the order of the steps before it.
@@ -41,7 +43,9 @@ pub(super) enum Requirement {
 pub(super) enum Carry {
     #[default]
     Nothing,
-    /// Those that sources give.
+    /// Those that sources give, in the [order of the input](highwater_plan::Position::in_input_order), which all workers can read at once.
+    Ties,
+    /// Those that sources give, in the order of arrival.
     Rows,
     /// Also those of results, where they cost a number for each: the time of a window, or the last position in a group of append-only rows.
     RowsAndWindows,

@@ -12,7 +12,7 @@ use highwater_core::time::Micros;
 use highwater_plan::{CollectionInputStep, Connectors, Rules, Settings, StepId, Zone};
 use sqlparser::tokenizer::Location;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// What is the same for all queries of a pipeline.
@@ -20,6 +20,12 @@ pub(crate) struct Environment<'a> {
     pub settings: &'a Settings,
     pub connectors: &'a dyn Connectors,
     pub dialect: Dialect,
+    /// True if queries with the current rules have PostgreSQL's values.
+    pub has_postgres_values: bool,
+    /// The tables and views with [`Fallback::TiesByValue`](highwater_plan::Fallback::TiesByValue).
+    pub ties_by_value: BTreeSet<&'a str>,
+    /// True in a query of views.
+    pub reads_served_views: bool,
     /// Flink's `table.local-time-zone`; None for UTC.
     pub zone: Option<Zone>,
     /// True if the definition sets `idle_timeout`, even to `off`.
@@ -79,6 +85,10 @@ pub(super) struct QueryState {
     /// The name of the view, or of the table that the query writes.
     pub name: String,
     pub context: Context,
+    /// True if the values of rows break their ties, and not their positions.
+    pub has_ties_by_value: bool,
+    /// True if it is the query of a materialized view.
+    pub serves: bool,
     /// True if its results are emitted at the end of its input.
     pub emits_at_end: bool,
     /// Its late rows, so far.
@@ -124,6 +134,8 @@ impl Planner<'_> {
         let carry = self.carry_of_sink(name);
         let keeps_first_rows = query.on_conflict == Some(OnConflict::Nothing) && carry == Carry::All;
         self.query.name = name.clone();
+        self.query.serves = query.serves;
+        self.query.has_ties_by_value = self.env.ties_by_value.contains(name.as_str());
         self.query.emits_at_end = query.emit_final || query.sorted.is_some();
         self.query.context = Context {
             lateness: query.lateness,
@@ -138,6 +150,8 @@ impl Planner<'_> {
 
     pub(super) fn begin_view(&mut self, name: &str) {
         self.query.name = name.to_owned();
+        // Any of these queries may read a shared view.
+        self.query.has_ties_by_value = !self.env.ties_by_value.is_empty();
         self.query.context.carry = self.requirements.of_relation(name);
         self.query.context.append_only = self.requirements.is_append_only(name);
     }

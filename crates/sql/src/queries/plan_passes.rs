@@ -17,6 +17,7 @@ mod guarded_subqueries;
 mod guards;
 mod in_subqueries;
 pub(crate) mod inferred_types;
+mod inner_orders;
 mod join_keys;
 pub(super) mod json_keys;
 mod lateral_aggregates;
@@ -26,7 +27,7 @@ mod nullable_failures;
 pub(super) mod opaque_calls;
 mod optimizer;
 mod own_arrays;
-mod postgres;
+pub(crate) mod postgres;
 mod quantified;
 pub(crate) mod random_queries;
 pub(crate) mod row_casts;
@@ -71,7 +72,13 @@ pub(super) fn complete_plan(plan: LogicalPlan, speller: &Speller, catalog: &Cata
     // Calls over inferred columns follow their other types. Before the passes that read types, as it changes some.
     let plan = inferred_types::rewrite_calls(plan, &catalog.inferred_types)?;
     // Operators, casts and calls get PostgreSQL's results. Before the passes that read types, some of which it changes.
-    let plan = if let Dialect::Postgres(zone) = dialect { postgres::rewrite_values(plan, zone)? } else { plan };
+    let plan = if catalog.has_postgres_values() { postgres::rewrite_values(plan, catalog)? } else { plan };
+    // LIMIT, `string_agg` and the like get the ORDER BY of their input. Before the passes that give them another order.
+    let plan = if rules.is_old() {
+        plan
+    } else {
+        inner_orders::follow_inner_orders(plan, catalog.spellings.has_served_views)?
+    };
     // typeof(x) becomes a constant; a cast from or to a BITMAP or VARIANT becomes a call.
     let plan = by_type::rewrite_by_type(plan, &catalog.inferred_tables)?;
     // Variants that are ordered, and inferred ones that are compared, are refused.
@@ -105,13 +112,7 @@ pub(super) fn complete_plan(plan: LogicalPlan, speller: &Speller, catalog: &Cata
     // Flink's FIRST_VALUE, LISTAGG and the like get an ORDER BY time where rows have no positions. Before the clock's passes, as that may be PROCTIME().
     let plan = if dialect == Dialect::Flink { arrival::order_aggregates_by_time(plan, rules)? } else { plan };
     // Comparisons with `now()` that follow the clock are marked, so that the next passes leave them alone.
-    let plan = if !catalog.has_temporal_filters() {
-        plan
-    } else if catalog.follows_clock_everywhere {
-        clock::marks::mark_all_comparisons(plan)?
-    } else {
-        clock::temporal::mark_temporal_filters(plan)?
-    };
+    let plan = if catalog.has_temporal_filters() { clock::marks::mark_all_comparisons(plan)? } else { plan };
     // `now() > ANY (…)` and the like compare with a scalar subquery, so that the next pass gives them the later time.
     let plan = rules
         .correct(Old::ClockOfLeftRow, plan, |plan| quantified::rewrite_quantifiers(plan, clock::has_written_call))?;
@@ -142,7 +143,9 @@ pub(crate) fn optimize_plan(
 fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, rules: Rules, emit_final: bool) -> Result<LogicalPlan> {
     let options = catalog.options();
     let settings = optimizer::OptimizerSettings::new(options, rules);
-    // Implicit casts become explicit. First: the next passes read the types of operands.
+    // An ORDER BY that nothing follows is dropped, so that no pass has to look through it.
+    let plan = if rules.is_old() { plan } else { inner_orders::drop_unused_orders(plan)? };
+    // Implicit casts become explicit. Early: the next passes read the types of operands.
     let plan = optimizer::coerce_types(plan, options)?;
     // These casts, and those to the sink's columns, become nullable if they are NULL where they fail.
     let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
@@ -150,9 +153,10 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, rules: Rules, emit_fi
     let plan =
         rules.correct(Old::LateRoundedTypes, plan, |plan| simplifier::map_expressions(plan, rounding::pin_types))?;
     // Conversions between instants and local times use the session's time zone. Before constants are folded in UTC.
-    let plan = match catalog.dialect() {
-        Dialect::Postgres(zone) => postgres::localize_casts(plan, zone)?,
-        Dialect::Highwater | Dialect::Flink => time_zone::localize_times(plan, options)?,
+    let plan = if catalog.has_postgres_values_by(rules) {
+        postgres::localize_casts(plan, catalog.session_zone())?
+    } else {
+        time_zone::localize_times(plan, options)?
     };
     // The marked comparisons become opaque calls. After the casts and conversions of their operands, and before any pass that rewrites conditions.
     let plan = clock::temporal::build_temporal_filters(plan, catalog)?;

@@ -34,7 +34,6 @@ use crate::names::catalog::Catalog;
 use crate::names::from::{hints, temporal};
 use crate::names::time::clock;
 use crate::text::place::Text;
-use crate::text::settings::Dialect;
 use highwater_plan::Old;
 use outer_using::NestedNames;
 use sqlparser::ast::{Expr, Query};
@@ -45,7 +44,7 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) -> NestedNames
     // The query before a MATCH_RECOGNIZE becomes a query in FROM. First: the other passes do not know its marker.
     matched_queries::unwrap_matched_queries(query);
     // Calls in FROM get the names that PostgreSQL gives their columns. Before the passes that replace calls.
-    if matches!(catalog.dialect(), Dialect::Postgres(_)) {
+    if catalog.session_zone().is_some() {
         call_names::name_calls(query);
     }
     // Joins lose their parentheses. Before all passes that look at joins.

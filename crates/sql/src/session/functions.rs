@@ -77,6 +77,10 @@ pub fn compile_functions(text: Text, connectors: &dyn Connectors) -> Result<Comp
 impl Session<'_> {
     /// Compiles a function and adds it to the catalog.
     pub fn create_function(&mut self, mut function: CreateFunction, connectors: &dyn Connectors) -> Result<()> {
+        let parts = [&mut function.arguments, &mut function.states, &mut function.table].into_iter().flatten();
+        for data_type in parts.map(|(_, data_type)| data_type).chain([&mut function.returns]) {
+            *data_type = self.catalog.with_digits(data_type);
+        }
         let name = normal(&function.name);
         let at = function.name.span.start;
         let options = Options::new(std::mem::take(&mut function.options));

@@ -6,12 +6,14 @@ use super::tables::unknown_column;
 use crate::names::catalog::Catalog;
 use crate::names::from::late;
 use crate::names::time::time_zone;
+use crate::names::values::postgres::casts::assigned;
+use crate::names::values::postgres::derived_types::PostgresType;
 use crate::names::values::uuids::is_uuid;
 use crate::names::values::variant_origins::Origins;
 use crate::names::values::{by_type, compile};
 use crate::planner::Query;
 use crate::queries::row_casts::{cast_row, with_names};
-use crate::queries::{columns_of, project};
+use crate::queries::{columns_of, postgres, project};
 use crate::text::dialect::normal;
 use crate::text::types::assignable;
 use crate::text::{EmitClause, Insert, OnConflict, TrailingClauses};
@@ -38,6 +40,7 @@ use std::sync::Arc;
 impl Session<'_> {
     /// Plans an INSERT, its columns cast to those of the table. `number` names the table of a SELECT that is printed.
     pub fn insert(&self, insert: Insert, number: usize) -> Result<Query> {
+        self.check_clock_of_insert(&insert)?;
         // only a query with errors is optimised twice: by itself, so that all of them are found and located
         let unchecked = self.queries().plan_unchecked(&insert.query, insert.start);
         match unchecked.map(|plan| self.insert_plan(&insert, Ok(plan), number)) {
@@ -300,8 +303,18 @@ fn cast_to_column(
         let zero = ScalarValue::new_zero(wanted).map_err(from_datafusion)?;
         return Ok(to_decimal().call(vec![value, Expr::Literal(zero, None)]));
     }
+    // A mean of integers is a DOUBLE here, but is rounded as a decimal.
+    let position = value.try_as_col().and_then(|column| input.schema().maybe_index_of_column(column));
+    let derived = || postgres::derive_types(input, catalog).ok()?.get(position?).copied();
+    let source = || given.is_floating().then(derived).flatten().unwrap_or(PostgresType::of(given));
     let (value, converted) = convert_variants(value, given, wanted, false).map_err(from_datafusion)?;
     if assignable(&converted, wanted) {
+        if catalog.has_postgres_values()
+            && converted == *given
+            && let Some(value) = assigned(&value, input.schema(), wanted, source())
+        {
+            return Ok(value);
+        }
         return cast_row(value, &converted, wanted, catalog).map_err(from_datafusion);
     }
     let (have, want) = (type_name(given), type_name(wanted));

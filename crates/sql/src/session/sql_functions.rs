@@ -3,7 +3,9 @@
 
 use super::Session;
 use crate::names::values::compile::compile;
-use crate::names::values::value_passes::simplify_value;
+use crate::names::values::postgres::casts::assigned;
+use crate::names::values::postgres::derived_types::PostgresType;
+use crate::names::values::value_passes::{coerce_value, simplify_value};
 use crate::queries::row_casts::cast_row;
 use crate::text::create_function::CreateFunction;
 use crate::text::dialect::normal;
@@ -71,7 +73,10 @@ impl Session<'_> {
             let message = format!("the function returns {}, but this is {}", type_name(wanted), type_name(&given));
             return refuse(message, "change RETURNS, or add a CAST");
         }
-        let value = cast_row(value, &converted, wanted, &self.catalog);
+        let rounded =
+            assigned(&value, scope, wanted, PostgresType::of(&given)).filter(|_| self.catalog.has_postgres_values());
+        let value = rounded.map_or_else(|| cast_row(value, &converted, wanted, &self.catalog), Ok);
+        let value = value.and_then(|value| coerce_value(value, scope, &self.catalog));
         value.and_then(|value| simplify_value(value, scope, &self.catalog)).map_err(from_datafusion)
     }
 }

@@ -24,7 +24,7 @@ use highwater_connector::{self as connector, CONNECTOR, Changes, SinkInput};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Action, Choices, Fallback, Plan, Zone, generated_names};
+use highwater_plan::{Action, Choices, Fallback, Plan, Rules, Zone, generated_names};
 use sqlparser::tokenizer::Location;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -51,6 +51,9 @@ impl Session<'_> {
             settings: &self.settings,
             connectors,
             dialect: self.catalog.dialect(),
+            has_postgres_values: self.catalog.has_postgres_values_by(Rules::default()),
+            ties_by_value: self.choices.ties_by_value().collect(),
+            reads_served_views: self.catalog.spellings.has_served_views,
             zone: time_zone::of(self.catalog.options()).map(Zone),
             is_idle_timeout_set: self.is_idle_timeout_set,
             sinks: RefCell::default(),
@@ -75,7 +78,7 @@ impl Session<'_> {
         plan.warnings.extend(queries.iter().filter_map(|query| self.warn_of_closed_windows(query)));
         plan.warnings.extend(plan.ignored_retractions());
         plan.warnings.extend(plan.unbounded_histories());
-        plan.warnings.extend(warn_of_reading_own_output(&plan));
+        self.refuse_reading_own_output(queries, &plan)?;
         plan.warnings.extend(own_topics::exclude_own_topics(&plan));
         plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
         Ok(plan)
@@ -221,6 +224,26 @@ impl Session<'_> {
         wrong
     }
 
+    /// Refuses a query that reads a bounded table which an earlier one writes. A script expects them to run one after the other.
+    fn refuse_reading_own_output(&self, queries: &[Query], plan: &Plan) -> Result<()> {
+        let bounded =
+            plan.sources().filter(|(_, step)| step.source.bounded()).map(|(_, step)| table_of_source(&step.table));
+        let bounded = BTreeSet::from_iter(bounded);
+        let mut written = BTreeSet::new();
+        for query in queries {
+            let read = if written.is_empty() { BTreeSet::new() } else { self.relations_read_by(&query.plan) };
+            if let Some(table) = read.intersection(&written).next() {
+                let error = Error::invalid(format!(
+                    "an earlier statement writes table '{table}', but all statements run at the same time, so this one would miss the new rows"
+                ));
+                let help = "read a view with the query that fills the table, or run this statement in a later pipeline";
+                return Err(self.text.error_at(error.help(help), query.at));
+            }
+            written.extend(bounded.contains(query.table.name.as_str()).then(|| query.table.name.clone()));
+        }
+        Ok(())
+    }
+
     /// Places an error in the statement at `start`: `at` the place that the planner knows, else at the call that it is about.
     fn locate(&self, error: Error, at: Option<Location>, start: Location) -> Error {
         let at = at.or_else(|| place_of_named_call(&error, self.text, start, &self.catalog));
@@ -240,19 +263,6 @@ impl Session<'_> {
 pub(crate) fn nothing_written(text: Text) -> Error {
     let help = "add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW to query";
     Error::invalid("the pipeline writes nothing").help(help).within(text.name)
-}
-
-/// A warning for each bounded table that `plan` also writes. A batch script expects its statements to run one after the other.
-fn warn_of_reading_own_output(plan: &Plan) -> Vec<String> {
-    let written = BTreeSet::from_iter(plan.sinks().map(|(_, sink)| sink.table.as_str()));
-    let read = plan.sources().filter(|(_, step)| step.source.bounded()).map(|(_, step)| table_of_source(&step.table));
-    let warning = |table: &&str| {
-        format!(
-            "table \"{table}\" is both written and read, but all statements run at the same time, so its readers may miss the new rows. \
-             Let them read a view with the query that fills the table, or run them in a later pipeline"
-        )
-    };
-    written.intersection(&read.collect()).map(warning).collect()
 }
 
 /// True if updating results may be the reason why `query` fails. In Flink's dialect that includes those of its inner parts.

@@ -65,6 +65,11 @@ impl Session<'_> {
             self.broken.insert(normal(&table.name));
             return Ok(());
         }
+        for column in &mut table.columns {
+            if let ColumnKind::Physical { data_type, .. } | ColumnKind::Metadata { data_type, .. } = &mut column.kind {
+                *data_type = self.catalog.with_digits(data_type);
+            }
+        }
         let mut wrong = std::mem::take(&mut table.wrong);
         let dialect = self.catalog.dialect() == Dialect::Flink;
         let mut translated = translated(std::mem::take(&mut table.options), dialect, connectors.specs());

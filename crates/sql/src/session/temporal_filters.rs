@@ -1,21 +1,22 @@
-//! Decides in which statements a comparison with `now()` is a temporal filter, and warns of the others.
+//! Decides in which statements a comparison with `now()` follows the clock, and refuses those that would have to and cannot.
 //!
-//! Without the setting `temporal_filters` no sink may lose rows by it, so it is one only in the views that no INSERT reads. A plain view
-//! with both kinds of readers is planned once for each.
+//! A materialized view always follows it, and an INSERT only with the setting `temporal_filters`. A plain view with both kinds of readers
+//! is planned once for each.
 
 use super::Session;
+use super::inserts::item_place;
 use crate::names::tables::ViewDef;
 use crate::names::time::clock::marks::mark_all_comparisons;
-use crate::names::time::clock::temporal::{has_temporal_filter, mark_temporal_filters};
+use crate::names::time::clock::temporal::has_temporal_filter;
 use crate::names::time::clock::{self, OnArrival};
-use crate::queries::Queries;
+use crate::queries::{Queries, postgres};
 use crate::text::dialect::normal;
 use crate::text::reads::relations_in;
-use crate::text::{CreateView, Kind, Statement};
+use crate::text::{CreateView, Insert, Kind, Statement};
 use datafusion_expr::logical_plan::LogicalPlan;
-use highwater_core::error::Error;
+use highwater_core::error::{Error, Result};
 use highwater_functions::volatile::has_expression;
-use highwater_plan::{Fallback, Old, Rules};
+use highwater_plan::{Fallback, Rules};
 use sqlparser::ast;
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,21 +30,22 @@ pub(crate) struct ClockViews {
     following: BTreeSet<String>,
     /// The restored views with [`Fallback::ComparesOnArrival`], and the relations that these read.
     restored: BTreeSet<String>,
-    /// The views so far that have columns computed from `now()`, each with the positions of those.
+    /// The views so far with columns that are computed from `now()` and cannot follow the clock, each with the positions of those.
     columns: BTreeMap<String, BTreeSet<usize>>,
+    /// The clauses of each view so far, and of the views that it reads, with conditions that cannot follow it.
+    clauses: BTreeMap<String, BTreeSet<&'static str>>,
 }
 
 impl Session<'_> {
     /// Finds the views among `statements` that have temporal filters without the setting.
     pub fn find_clock_views(&mut self, statements: &[Statement]) {
-        let may_follow = !self.settings.temporal_filters && self.given_setting("temporal_filters") != Some("never");
         let mut views = ClockViews::default();
         let mut inserted = BTreeSet::new();
         // a statement reads only what is declared before it
         for statement in statements.iter().rev() {
             match &statement.kind {
                 Kind::Insert(insert) => inserted.extend(relations_in(&insert.query)),
-                Kind::CreateView(view) if inserted.contains(&normal(&view.name)) => {
+                Kind::CreateView(view) if !view.materialized && inserted.contains(&normal(&view.name)) => {
                     inserted.extend(relations_in(&view.query))
                 }
                 Kind::CreateView(view) => {
@@ -63,7 +65,7 @@ impl Session<'_> {
             }
             let name = normal(&view.name);
             views.all.insert(name.clone());
-            if may_follow && !inserted.contains(&name) && !views.restored.contains(&name) {
+            if (view.materialized || !inserted.contains(&name)) && !views.restored.contains(&name) {
                 views.following.insert(name);
             }
         }
@@ -75,16 +77,42 @@ impl Session<'_> {
         let is_following =
             matches!(statement, Kind::CreateView(view) if self.clock_views.following.contains(&normal(&view.name)));
         self.catalog.wants_temporal_filters = self.settings.temporal_filters || is_following;
-        if let Kind::Insert(insert) = statement {
-            let subject = insert.table.as_ref().map(|table| format!("the query of '{}'", normal(table)));
-            self.warn_of_comparisons(subject.as_deref().unwrap_or("a SELECT"), None, &insert.query);
-        }
     }
 
-    /// Warns of the comparisons on arrival in `view`. If it is a plain view, plans it again for the readers that have temporal filters.
-    pub(super) fn add_temporal_version(&mut self, view: &CreateView, start: Location) {
+    /// Refuses an INSERT that is to follow the clock and cannot.
+    pub(super) fn check_clock_of_insert(&self, insert: &Insert) -> Result<()> {
+        if !self.catalog.has_temporal_filters() {
+            return Ok(());
+        }
+        let clause = self.parts_on_arrival(&insert.query).clauses.into_iter().next();
+        clause.map_or(Ok(()), |clause| Err(self.text.error_at(cannot_follow(clause), insert.start)))
+    }
+
+    /// Refuses a materialized `view` that would go stale. If it is a plain view, plans it again for the readers that have temporal filters.
+    pub(super) fn add_temporal_version(&mut self, view: &CreateView, start: Location) -> Result<()> {
         let name = normal(&view.name);
-        self.warn_of_comparisons(&format!("view '{name}'"), Some(&name), &view.query);
+        let OnArrival { columns, clauses } = self.parts_on_arrival(&view.query);
+        if view.materialized && self.catalog.has_temporal_filters() {
+            if let Some(clause) = clauses.first() {
+                return Err(self.text.error_at(cannot_follow(clause), start));
+            }
+            if let Some(column) = columns.first() {
+                let error = Error::unsupported(format!(
+                    "a column of materialized view '{name}' is computed from now(), and would go stale"
+                ))
+                .help("compute it in the query that reads the view; or, for the time at which a row arrives, write PROCTIME()");
+                return Err(self.text.error_at(error, item_place(&view.query, *column).unwrap_or(start)));
+            }
+        } else if view.materialized && self.clock_views.all.contains(&name) {
+            self.warnings.push(format!(
+                "view '{name}' reads now() only when a row arrives, because its stored state has this meaning. To follow the clock, \
+                 start with --recompute. To keep the meaning without the warning, write PROCTIME()"
+            ));
+        }
+        self.clock_views.columns.insert(name.clone(), columns);
+        self.clock_views.columns.retain(|_, columns| !columns.is_empty());
+        self.clock_views.clauses.insert(name.clone(), clauses);
+
         let mut version = None;
         if !view.materialized && !self.catalog.has_temporal_filters() && self.clock_views.all.contains(&name) {
             let rules = self.catalog.rules;
@@ -99,6 +127,7 @@ impl Session<'_> {
             let version = ViewDef { plan, schema, shared: false, keeps_values: false, start };
             self.catalog.temporal_views.insert(name, Arc::new(version));
         }
+        Ok(())
     }
 
     /// `error`, for which the steps of `relation` are refused, with a way out if that view follows the clock by default.
@@ -134,45 +163,23 @@ impl Session<'_> {
         queries.bind(&queries.with_rewritten_syntax(query)).ok()
     }
 
-    /// Warns if `query`, which is that of an INSERT or of `view`, compares with `now()` only when a row arrives.
-    fn warn_of_comparisons(&mut self, subject: &str, view: Option<&str>, query: &ast::Query) {
-        let plan = self.bind_with_clock(query);
-        let analyse = |plan: Option<LogicalPlan>| {
-            plan.map(|plan| OnArrival::of(&plan, &self.clock_views.columns)).unwrap_or_default()
+    /// The parts of `query`, and of the views that it reads, that depend on `now()` and cannot follow the clock.
+    fn parts_on_arrival(&self, query: &ast::Query) -> OnArrival {
+        let with_values = |plan| {
+            if self.catalog.has_postgres_values() { postgres::rewrite_values(plan, &self.catalog) } else { Ok(plan) }
         };
-        let written = analyse(plan.clone());
-        let beyond_filters = analyse(plan.clone().and_then(|plan| mark_temporal_filters(plan).ok())).clauses;
-        let unsupported = analyse(plan.and_then(|plan| mark_all_comparisons(plan).ok())).clauses;
-        if let Some(view) = view {
-            self.clock_views.columns.insert(view.to_owned(), written.columns);
-            self.clock_views.columns.retain(|_, columns| !columns.is_empty());
-        }
-        let clauses = match (self.catalog.has_temporal_filters(), self.catalog.follows_clock_everywhere) {
-            (true, true) => &unsupported,
-            (true, false) => &beyond_filters,
-            (false, _) => &written.clauses,
-        };
-        if clauses.is_empty() || self.given_setting("temporal_filters") == Some("never") {
-            return;
-        }
-        let clauses = Vec::from_iter(clauses.iter().copied()).join(" and in ");
-        let advice = if !unsupported.is_empty() {
-            "To follow the clock, SET 'temporal_filters' = 'all' and compare a value of one table's row directly with now() plus or \
-             minus a constant. To keep this meaning without the warning, write PROCTIME()"
-        } else if self.catalog.rules.has(Old::NoTemporalFilters) {
-            "Its stored state has this meaning. To follow the clock, start with --recompute, and for an INSERT also \
-             SET 'temporal_filters' = 'true'"
-        } else if !beyond_filters.is_empty() {
-            "To follow the clock there, SET 'temporal_filters' = 'all'. To keep this meaning without the warning, write PROCTIME()"
-        } else if view.is_some_and(|view| self.clock_views.restored.contains(view)) {
-            "Its stored state has this meaning. To keep it without the warning, write PROCTIME()"
-        } else {
-            "To follow the clock in a query that an INSERT reads, SET 'temporal_filters' = 'true'. To keep this meaning without \
-             the warning, write PROCTIME()"
-        };
-        self.warnings.push(format!(
-            "{subject} has a condition in {clauses} that depends on now() but is evaluated only when a row arrives: as time passes, \
-             no row enters or leaves or changes because of it. {advice}"
-        ));
+        let plan = self.bind_with_clock(query).and_then(|plan| with_values(plan).and_then(mark_all_comparisons).ok());
+        let mut parts = plan.map(|plan| OnArrival::of(&plan, &self.clock_views.columns)).unwrap_or_default();
+        parts
+            .clauses
+            .extend(relations_in(query).iter().filter_map(|view| self.clock_views.clauses.get(view)).flatten());
+        parts
     }
+}
+
+fn cannot_follow(clause: &str) -> Error {
+    Error::unsupported(format!("a condition in {clause} depends on now() in a way that cannot follow the clock")).help(
+        "compare a value of one table's row directly with now() plus or minus a constant; or, to evaluate the condition once when a \
+         row arrives, write PROCTIME()",
+    )
 }

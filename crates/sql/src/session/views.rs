@@ -9,14 +9,15 @@ use crate::names::from::keyed::KeyedCall;
 use crate::names::from::temporal;
 use crate::names::tables::ViewDef;
 use crate::names::time::time_zone;
+use crate::names::values::postgres::derived_types::PostgresType;
 use crate::planner::Query;
 use crate::queries::multiset::Multiset;
-use crate::queries::{arrival, columns_of, has_deferred_columns, project};
+use crate::queries::{arrival, columns_of, has_deferred_columns, postgres, project};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
 use crate::text::walk::walk;
 use crate::text::{CreateView, EmitClause, nesting};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::ContextProvider;
@@ -32,6 +33,9 @@ use std::sync::Arc;
 /// Limit of the plan nodes of a view that is copied for the sake of guards. Stacked views could double them with each level.
 const INLINED_NODES_MAX: usize = 32;
 
+/// The key in the metadata of a served view under which it has its [`PostgresType`]s.
+const POSTGRES_TYPES: &str = "highwater.postgres_types";
+
 impl Session<'_> {
     /// Declares a view. Returns its name if it is materialized.
     pub fn create_view(&mut self, view: CreateView, start: Location) -> Result<Option<Ident>> {
@@ -44,7 +48,9 @@ impl Session<'_> {
         self.catalog.spellings.note_casts(&view.query);
         view.columns.iter().for_each(|name| self.casing.note(name));
         let name = normal(&view.name);
-        self.add_temporal_version(&view, start);
+        self.add_temporal_version(&view, start)?;
+        let types = postgres::derive_types(&plan, &self.catalog).ok().filter(|_| self.catalog.has_postgres_values());
+        self.catalog.postgres_types.insert(name.clone(), types.unwrap_or_default());
         let mut precisions = self.catalog.precisions_for(&view.query);
         let _ = walk(&view.query, &mut precisions);
         precisions.note_column_list(view.columns.iter(), &view.query);
@@ -108,6 +114,27 @@ impl Session<'_> {
         Ok((plan, schema))
     }
 
+    /// The `served` schema of view `name`, with a note of its types in PostgreSQL if its own do not tell them.
+    fn with_served_types(&self, served: SchemaRef, name: &str) -> SchemaRef {
+        let types = &self.catalog.postgres_types[name];
+        if types.iter().zip(served.fields()).all(|(derived, field)| *derived <= PostgresType::of(field.data_type())) {
+            return served;
+        }
+        let mut schema = Arc::unwrap_or_clone(served);
+        let digits: String = types.iter().map(|derived| char::from(b'0' + *derived as u8)).collect();
+        schema.metadata.insert(POSTGRES_TYPES.to_owned(), digits);
+        Arc::new(schema)
+    }
+
+    /// Reads that note for a query of view `name`, which then divides a sum as the view's own query would.
+    pub(crate) fn note_served_types(&mut self, name: &str, schema: &Schema) {
+        let types = schema
+            .metadata()
+            .get(POSTGRES_TYPES)
+            .and_then(|digits| digits.bytes().map(|digit| PostgresType::numbered(digit.checked_sub(b'0')?)).collect());
+        self.catalog.postgres_types.extend(types.map(|types| (name.to_owned(), types)));
+    }
+
     /// The query for all rows of the view `name`, which is to be served. None without a name.
     pub fn serving_query(&self, name: Option<Ident>, start: Location) -> Result<Option<Query>> {
         let Some(name) = name else { return Ok(None) };
@@ -133,6 +160,7 @@ impl Session<'_> {
         let table = printed(&plan, 0, &NameCasing::default());
         let schema = self.catalog.spellings.served_schema(&table.schema, &self.catalog.views[&name].plan);
         let schema = with_served_texts(schema, &self.catalog.views[&name].schema);
+        let schema = self.with_served_types(schema, &name);
         let table = connector::Table { name, schema, ..table };
         Ok(Some(Query { serves: true, printed: false, emit_final: false, ..Query::at_end(plan, table, start) }))
     }

@@ -1,4 +1,4 @@
-//! The SQL dialect: sqlparser's generic one, except for the precedence of some operators.
+//! The SQL dialect: sqlparser's generic one, with PostgreSQL's operators and their precedence.
 
 use super::calls::call;
 use super::{json_syntax, lambdas};
@@ -11,16 +11,13 @@ use sqlparser::tokenizer::Token;
 use std::any::TypeId;
 
 /// The dialect with which SQL is parsed.
-pub(crate) const DIALECT: Highwater = Highwater { postgres: None };
+pub(crate) const DIALECT: Highwater = Highwater;
 
-/// The same with PostgreSQL's operators and their precedence, for queries of the PostgreSQL port.
-pub(crate) const PORT_DIALECT: Highwater = Highwater { postgres: Some(PostgreSqlDialect {}) };
+const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
 /// Behaves as [`GenericDialect`], and passes for it where sqlparser asks for the dialect's type.
 #[derive(Debug)]
-pub(crate) struct Highwater {
-    postgres: Option<PostgreSqlDialect>,
-}
+pub(crate) struct Highwater;
 
 /// Forwards the methods in which the generic dialect differs from the trait's defaults.
 macro_rules! as_generic {
@@ -41,35 +38,28 @@ impl Dialect for Highwater {
     }
 
     fn is_identifier_start(&self, ch: char) -> bool {
-        self.postgres.map_or(GenericDialect.is_identifier_start(ch), |postgres| postgres.is_identifier_start(ch))
+        // a name may begin with @, as Elasticsearch's @timestamp does
+        ch == '@' || POSTGRES.is_identifier_start(ch)
     }
 
     fn is_identifier_part(&self, ch: char) -> bool {
-        self.postgres.map_or(GenericDialect.is_identifier_part(ch), |postgres| postgres.is_identifier_part(ch))
+        POSTGRES.is_identifier_part(ch)
     }
 
     fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
-        let Some(postgres) = self.postgres else { return self.json_precedence(parser).map(Ok) };
-        match self.postgres_operator(parser) {
-            Some(_) => Some(Ok(postgres.prec_value(Precedence::PgOther))),
-            None => postgres.get_next_precedence(parser),
+        match postgres_operator(parser) {
+            Some(_) => Some(Ok(POSTGRES.prec_value(Precedence::PgOther))),
+            // Snowflake's `v:a` is parsed, so that its refusal can name the way to write it.
+            None if parser.peek_token_ref().token == Token::Colon => None,
+            None => POSTGRES.get_next_precedence(parser),
         }
     }
 
-    /// `a = b IN (…)` compares `a` with the result of `b IN (…)`. sqlparser groups it the other way round, and LIKE, too.
     fn prec_value(&self, precedence: Precedence) -> u8 {
-        if let Some(postgres) = self.postgres {
-            return postgres.prec_value(precedence);
-        }
-        let generic = GenericDialect.prec_value(precedence);
-        let comparison = GenericDialect.prec_value(Precedence::Eq);
         match precedence {
-            Precedence::Like | Precedence::Between => comparison + 1,
-            // keeps the order of the operators above these
-            Precedence::Pipe | Precedence::Colon | Precedence::Caret | Precedence::Ampersand | Precedence::Xor => {
-                generic + 1
-            }
-            _ => generic,
+            // sqlparser ends a subscript here. PostgreSQL's value would cut `a['k' || x]` short.
+            Precedence::Colon => POSTGRES.prec_value(Precedence::Between),
+            other => POSTGRES.prec_value(other),
         }
     }
 
@@ -81,7 +71,7 @@ impl Dialect for Highwater {
             return Some(call);
         }
         // in PostgreSQL `-2^2` is 4
-        if self.postgres.is_some() && parser.consume_token(&Token::Minus) {
+        if parser.consume_token(&Token::Minus) {
             let operand = parser.parse_subexpr(self.prec_value(Precedence::Caret));
             return Some(operand.map(|operand| Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(operand) }));
         }
@@ -115,7 +105,7 @@ impl Dialect for Highwater {
         if let Some(test) = json_syntax::parse_is_json(parser, left) {
             return Some(test);
         }
-        if let Some(op) = self.postgres_operator(parser) {
+        if let Some(op) = postgres_operator(parser) {
             parser.advance_token();
             if matches!(op, BinaryOperator::QuestionPipe | BinaryOperator::QuestionAnd) {
                 parser.advance_token();
@@ -207,32 +197,20 @@ impl Dialect for Highwater {
     }
 }
 
+/// The next operator, if sqlparser reads it only in its dialect for PostgreSQL.
+fn postgres_operator(parser: &Parser) -> Option<BinaryOperator> {
+    match &parser.peek_token_ref().token {
+        Token::Sharp => Some(BinaryOperator::PGBitwiseXor),
+        Token::Placeholder(text) if text == "?" => Some(match parser.peek_nth_token_ref(1).token {
+            Token::Pipe => BinaryOperator::QuestionPipe,
+            Token::Ampersand => BinaryOperator::QuestionAnd,
+            _ => BinaryOperator::Question,
+        }),
+        _ => None,
+    }
+}
+
 impl Highwater {
-    /// The precedence of the next token, if it is a JSON operator. sqlparser puts these below the comparisons.
-    fn json_precedence(&self, parser: &Parser) -> Option<u8> {
-        Some(self.prec_value(match parser.peek_token_ref().token {
-            // as in PostgreSQL, these are level with `||`
-            Token::Arrow | Token::LongArrow | Token::HashArrow | Token::HashLongArrow | Token::HashMinus => {
-                Precedence::MulDivModOp
-            }
-            Token::AtArrow | Token::ArrowAt => Precedence::Pipe,
-            _ => self.postgres_operator(parser).and(Some(Precedence::Pipe))?,
-        }))
-    }
-
-    /// The next operator, if sqlparser reads it only in its dialect for PostgreSQL.
-    fn postgres_operator(&self, parser: &Parser) -> Option<BinaryOperator> {
-        match &parser.peek_token_ref().token {
-            Token::Sharp if self.postgres.is_some() => Some(BinaryOperator::PGBitwiseXor),
-            Token::Placeholder(text) if text == "?" => Some(match parser.peek_nth_token_ref(1).token {
-                Token::Pipe => BinaryOperator::QuestionPipe,
-                Token::Ampersand => BinaryOperator::QuestionAnd,
-                _ => BinaryOperator::Question,
-            }),
-            _ => None,
-        }
-    }
-
     /// Reads `x [NOT] BETWEEN [A]SYMMETRIC a AND b`.
     fn parse_symmetric(&self, parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
         const VARIANTS: [(&[Keyword], bool, bool); 4] = [

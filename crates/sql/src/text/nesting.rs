@@ -3,7 +3,7 @@
 //! Time and stack of planning grow with the depth of the tree. So chains become balanced trees, the remaining depth is limited, and
 //! planning runs with a stack that is large enough for the limit.
 
-use super::dialect::{DIALECT, Highwater};
+use super::dialect::DIALECT;
 use super::walk::walk_mut;
 use highwater_core::error::Error;
 use sqlparser::ast::{
@@ -33,13 +33,8 @@ pub(crate) fn with_stack<T>(plan: impl FnOnce() -> T) -> T {
 
 /// A parser of our dialect.
 pub(crate) fn parser<'a>() -> Parser<'a> {
-    parser_of(&DIALECT)
-}
-
-/// A parser of `dialect`.
-pub(crate) fn parser_of(dialect: &Highwater) -> Parser<'_> {
     // parentheses count for the parser, but `level` removes them
-    Parser::new(dialect).with_recursion_limit(4 * LEVELS_MAX)
+    Parser::new(&DIALECT).with_recursion_limit(4 * LEVELS_MAX)
 }
 
 /// Reads a query and balances its chains.

@@ -4,7 +4,6 @@ use super::place::Text;
 use super::{Kind, configuration, statements};
 use highwater_connector::{NamedOption, OptionSpec, OptionText, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
-use highwater_pgtext::Zone;
 use highwater_plan::{ExpressionErrors, Interval, Settings, Tick, WhenAllIdle};
 use std::time::Duration;
 
@@ -98,9 +97,9 @@ const UNBOUNDED_STATE: OptionSpec = OptionSpec::both(
 );
 const TEMPORAL_FILTERS: OptionSpec = OptionSpec::both(
     "temporal_filters",
-    Takes::Choice(&["true", "false", "all", "never"]),
+    Takes::Flag,
     Preset::Is("false"),
-    "whether comparisons with `now()` follow the clock in all queries, and not only in materialized views that no `INSERT` reads; with `all` they also do outside of `WHERE` and `HAVING`, and with `never` they follow it nowhere",
+    "whether comparisons with `now()` follow the clock in an `INSERT`, too, as they do in a materialized view",
 );
 const SCHEMA_INFERENCE: OptionSpec = OptionSpec::both(
     "schema_inference",
@@ -200,13 +199,11 @@ pub const SETTINGS: &[&OptionSpec] = &[
 /// The meaning of names and operators that systems disagree about.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Dialect {
-    /// As docs/reference/sql has them: PostgreSQL's, mostly.
+    /// As PostgreSQL has them.
     #[default]
     Highwater,
     /// As Flink has them.
     Flink,
-    /// As PostgreSQL has them, in a session with this time zone. Only queries of the PostgreSQL port have this dialect.
-    Postgres(Zone),
 }
 
 impl From<&str> for Dialect {
@@ -347,8 +344,8 @@ pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, val
     if let Some(records) = given.if_given(&INFERENCE_SAMPLE, Options::whole)? {
         settings.inference_sample = Some(records);
     }
-    if let Some(scope) = given.if_given(&TEMPORAL_FILTERS, Options::choice)? {
-        settings.temporal_filters = scope == "true" || scope == "all";
+    if let Some(follows_clock) = given.if_given(&TEMPORAL_FILTERS, Options::flag)? {
+        settings.temporal_filters = follows_clock;
     }
     Ok(())
 }

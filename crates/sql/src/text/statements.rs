@@ -8,11 +8,11 @@ use super::collations::remove_collations;
 use super::create_function::{catalog_key, parse_create_function};
 use super::create_mirror::parse_create_mirror;
 use super::create_table::{CreateTable, like, parse_create_table};
-use super::dialect::{DIALECT, Highwater, normal};
+use super::dialect::{DIALECT, normal};
 use super::limits::check_limits;
 use super::namespace::upstream::UpstreamNames;
 use super::namespace::{Namespaces, lakes};
-use super::nesting::{parse_query, parser_of, with_stack};
+use super::nesting::{parse_query, parser, with_stack};
 use super::option_hints::OptionHints;
 use super::parts::{
     Failure, parse_column_names, parse_dotted, parse_name, parse_setting_value, parse_word, skip_comment,
@@ -36,27 +36,18 @@ use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Toke
 
 /// Parses all statements of `text`, in order. Those with errors are [`Kind::Wrong`].
 pub(crate) fn parse(text: Text) -> Vec<Statement> {
-    parse_in(text, &DIALECT, Rules::default())
-}
-
-/// As [`parse`], in `dialect` and by `rules`.
-pub(crate) fn parse_in(text: Text, dialect: &Highwater, rules: Rules) -> Vec<Statement> {
-    parse_all(text, dialect, rules, &mut UpstreamNames::default())
+    parse_reader(text, Rules::default(), &mut UpstreamNames::default())
 }
 
 /// As [`parse`], by `rules`, for a text that may read the `upstream` views of other pipelines.
 pub(crate) fn parse_reader(text: Text, rules: Rules, upstream: &mut UpstreamNames) -> Vec<Statement> {
-    parse_all(text, &DIALECT, rules, upstream)
-}
-
-fn parse_all(text: Text, dialect: &Highwater, rules: Rules, upstream: &mut UpstreamNames) -> Vec<Statement> {
     // some callers only look for a setting, and so are not on the planner's stack
-    with_stack(|| tokenize_and_parse(text, dialect, rules, upstream))
+    with_stack(|| tokenize_and_parse(text, rules, upstream))
 }
 
-fn tokenize_and_parse(text: Text, dialect: &Highwater, rules: Rules, upstream: &mut UpstreamNames) -> Vec<Statement> {
+fn tokenize_and_parse(text: Text, rules: Rules, upstream: &mut UpstreamNames) -> Vec<Statement> {
     let mut tokens = Vec::new();
-    let unreadable = Tokenizer::new(dialect, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
+    let unreadable = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
     if let Some((error, start)) = find_swallowed_line(&tokens) {
         return vec![Statement { start, kind: Kind::Wrong(text.error_at(error, start), None) }];
     }
@@ -67,9 +58,9 @@ fn tokenize_and_parse(text: Text, dialect: &Highwater, rules: Rules, upstream: &
     tokens.retain(significant_tokens());
     decode_unicode_texts(&mut tokens);
     decode_unicode_names(&mut tokens);
-    let statements = parse_tokens(text, dialect, tokens.clone(), unreadable.as_ref(), of_flink, upstream);
+    let statements = parse_tokens(text, tokens.clone(), unreadable.as_ref(), of_flink, upstream);
     if of_flink && !rules.has(Old::PartialFlinkDialect) && capitals::quote_clashing_names(&statements, &mut tokens) {
-        return parse_tokens(text, dialect, tokens, unreadable.as_ref(), of_flink, upstream);
+        return parse_tokens(text, tokens, unreadable.as_ref(), of_flink, upstream);
     }
     statements
 }
@@ -87,7 +78,6 @@ pub(crate) fn find_swallowed_line(tokens: &[TokenWithSpan]) -> Option<(Error, Lo
 /// Parses the significant `tokens` of `text`. `unreadable` is the error that has ended them early.
 fn parse_tokens(
     text: Text,
-    dialect: &Highwater,
     tokens: Vec<TokenWithSpan>,
     unreadable: Option<&TokenizerError>,
     of_flink: bool,
@@ -161,14 +151,14 @@ fn parse_tokens(
         for table in hints.extract(&mut statement) {
             let declared = declared_name(&table);
             let wrong = |error| Statement { start, kind: Kind::Wrong(error, declared) };
-            statements.push(parse_statement(text, dialect, table).unwrap_or_else(wrong));
+            statements.push(parse_statement(text, table).unwrap_or_else(wrong));
         }
         let declared = declared_name(&statement);
         // tokenizing stopped in the last statement
         let cut = unreadable.filter(|_| tokens.peek().is_none());
         let parsed = match cut {
             Some(error) => Err(text.tokenizer_error(error)),
-            None => remove_collations(text, statement).and_then(|tokens| parse_statement(text, dialect, tokens)),
+            None => remove_collations(text, statement).and_then(|tokens| parse_statement(text, tokens)),
         };
         let parsed = parsed.and_then(|parsed| replace_view::check(text, &parsed, &statements).map(|()| parsed));
         let mut statement = parsed.unwrap_or_else(|error| Statement { start, kind: Kind::Wrong(error, declared) });
@@ -310,14 +300,13 @@ pub(crate) fn parse_generated(text: Text, sql: &str, span: Span) -> Result<State
         Tokenizer::new(&DIALECT, sql).tokenize().map_err(|error| Error::internal(format!("{sql}: {error}")))?;
     parse_statement(
         text,
-        &DIALECT,
         tokens.into_iter().map(|token| TokenWithSpan { token, span }).filter(significant_tokens()).collect(),
     )
 }
 
-fn parse_statement(text: Text, dialect: &Highwater, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
-    let with_bare_rows = || read_statement(text, dialect, bare_values::with_parentheses(&tokens)?).ok();
-    read_statement(text, dialect, tokens.clone()).or_else(|error| with_bare_rows().ok_or(error)).map_err(|error| {
+fn parse_statement(text: Text, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+    let with_bare_rows = || read_statement(text, bare_values::with_parentheses(&tokens)?).ok();
+    read_statement(text, tokens.clone()).or_else(|error| with_bare_rows().ok_or(error)).map_err(|error| {
         let place = error.excerpt().map(|place| Location::new(place.line as u64, place.column as u64));
         // an unknown first word has advice already, but a similar keyword is better
         let first = place == Some(tokens[0].span.start);
@@ -331,7 +320,7 @@ fn parse_statement(text: Text, dialect: &Highwater, tokens: Vec<TokenWithSpan>) 
 /// Flink's options of EXPLAIN, which are ignored: the plan always has all details.
 const DETAILS: [&str; 4] = ["ESTIMATED_COST", "CHANGELOG_MODE", "JSON_EXECUTION_PLAN", "PLAN_ADVICE"];
 
-fn read_statement(text: Text, dialect: &Highwater, mut tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+fn read_statement(text: Text, mut tokens: Vec<TokenWithSpan>) -> Result<Statement> {
     let start = tokens[0].span.start;
     let end = tokens[tokens.len() - 1].span.end;
     refuse_hints(text, &tokens)?;
@@ -355,7 +344,7 @@ fn read_statement(text: Text, dialect: &Highwater, mut tokens: Vec<TokenWithSpan
         rewrite_row_types(&mut tokens);
         unmark_column_called_table(&mut tokens);
     }
-    let mut parser = parser_of(dialect).with_tokens_with_locations(rewrite(tokens));
+    let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
     let kind = parse_kind(text, &mut parser, start, ending).map_err(|failure| failure.into_error(text, end))?;
     let kind = match (explain, kind) {
         (false, kind) => kind,

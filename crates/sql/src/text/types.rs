@@ -1,7 +1,7 @@
 //! Converts SQL types to Arrow types: strings are `Utf8`, and timestamps have microseconds.
 
 use super::dialect::normal;
-use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, TimeUnit};
 use highwater_core::batch::opaque::Opaque;
 use highwater_core::error::{Error, nearest};
 use highwater_format::declared::DeclaredField;
@@ -10,6 +10,22 @@ use std::sync::Arc;
 
 /// The time zone of `TIMESTAMP_LTZ`, whose values are instants and are printed in UTC.
 pub(crate) const UTC: &str = "+00:00";
+
+/// Stands for NUMERIC without digits, whose type depends on the dialect, until [`with_digits`] replaces it.
+pub(crate) const ANY_DECIMAL: DataType = DataType::Decimal256(76, 38);
+
+/// `declared` with `numeric` in place of each [`ANY_DECIMAL`].
+pub(crate) fn with_digits(declared: &DataType, numeric: &DataType) -> DataType {
+    let inner =
+        |field: &FieldRef| Arc::new(Field::clone(field).with_data_type(with_digits(field.data_type(), numeric)));
+    match declared {
+        DataType::List(element) => DataType::List(inner(element)),
+        DataType::Map(entry, is_sorted) => DataType::Map(inner(entry), *is_sorted),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(inner).collect()),
+        _ if *declared == ANY_DECIMAL => numeric.clone(),
+        other => other.clone(),
+    }
+}
 
 /// The type of `TIMESTAMP_LTZ`.
 pub(crate) fn timestamp_ltz_type() -> DataType {
@@ -190,7 +206,7 @@ fn micros(precision: &Option<u64>) -> Result<(), Error> {
 
 fn decimal(number: &ExactNumberInfo) -> Result<DataType, Error> {
     let (precision, scale) = match *number {
-        ExactNumberInfo::None => (10, 0),
+        ExactNumberInfo::None => return Ok(ANY_DECIMAL),
         ExactNumberInfo::Precision(precision) => (precision, 0),
         ExactNumberInfo::PrecisionAndScale(precision, scale) => (precision, scale),
     };

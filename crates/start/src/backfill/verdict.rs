@@ -272,6 +272,8 @@ pub enum Refusal {
     UpgradeNeedsSnapshot,
     /// A new release computes the key of the sink differently.
     UpgradeChangesKeys,
+    /// A new release lets the rows of the sink leave as time passes.
+    UpgradeDeletesHistory,
 }
 
 /// The part of a new step's past that `--recompute` would give it.

@@ -329,6 +329,10 @@ impl Refusal {
                 format!("this release needs a new snapshot of {caption} to correct the results so far"),
                 UPGRADE_ADVICE,
             ),
+            Refusal::UpgradeDeletesHistory => (
+                format!("in this release {caption} reads a view that follows the clock, so it would lose its old rows"),
+                "to keep them, write PROCTIME() for now() in that view; to let them leave, start with --recompute",
+            ),
             Refusal::UpgradeChangesKeys => (
                 format!(
                     "this release computes the PRIMARY KEY of {caption} differently, so its rows would have to be replaced"

@@ -105,7 +105,7 @@ fn calls_that_accept_any_type_get_an_untyped_field_as_text() {
         ("hour(to_timestamp(sent))", "10"),
         ("array_position(tags, sent)", "2"),
         ("array_remove(tags, sent)", r#"["a"]"#),
-        ("CAST(tags AS STRING)", r#""[a, 2026-03-01 10:00:00]""#),
+        ("CAST(tags AS STRING)", r#""{a,\"2026-03-01 10:00:00\"}""#),
         ("MAP[sent, 1]", r#"{"2026-03-01 10:00:00":1}"#),
         ("JSON_OBJECT(sent VALUE 1)", r#""{\"2026-03-01 10:00:00\":1}""#),
         ("lag(sent, 1, 'none') OVER (ORDER BY sent IS NULL)", r#""none""#),

@@ -210,7 +210,7 @@ fn an_embedded_schema_says_how_bytes_and_nested_values_are_encoded() {
     let columns = "raw BYTES, digits BYTES, times ARRAY<TIMESTAMP(6)>, prices MAP<STRING, DECIMAL(6, 2)>";
     let values = "encode(raw, 'hex'); encode(digits, 'hex'); times[1]; prices['a']";
     let read = read_events(&[json!({ "schema": schema, "payload": insert(&row) })], columns, "", values);
-    assert_eq!(read, "69b71d abcd 2026-01-01T10:00:00.123 12.34");
+    assert_eq!(read, "69b71d abcd 2026-01-01 10:00:00.123 12.34");
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn a_time_is_never_read_in_the_unit_of_another_kind() {
         let event = json!({ "schema": schema, "payload": insert(&json!({ "v": 20_454 })) });
         read_events(&[event], &format!("v {column}"), "", "v")
     };
-    assert_eq!(read("Date", "TIMESTAMP(3)"), "2026-01-01T00:00:00");
+    assert_eq!(read("Date", "TIMESTAMP(3)"), "2026-01-01 00:00:00");
     assert_contains(&read("Date", "TIME"), "20454 is a DATE by its schema");
     assert_contains(&read("Timestamp", "DATE"), "20454 is a TIMESTAMP by its schema");
     assert_contains(&read("MicroTime", "TIMESTAMP"), "20454 is a TIME by its schema");

@@ -3,7 +3,7 @@
 use super::connectors::PlanningConnectors;
 use highwater::error::{Error, Result};
 use highwater::plan::Plan;
-use highwater_plan::{Choices, Rules};
+use highwater_plan::Choices;
 use highwater_sql::scenario::{Pipeline, StatementKind, scenario};
 use highwater_sql::{self as sql, RelationKind, Text, graph};
 use std::collections::BTreeSet;
@@ -25,13 +25,12 @@ impl Definition {
         Text { name: &self.path, sql: &self.source }
     }
 
-    pub fn plan(&self, rules: Rules) -> Result<Plan> {
+    pub fn plan(&self, choices: &Choices) -> Result<Plan> {
         let connectors = PlanningConnectors::for_file(&self.path);
-        let choices = Choices { rules, ..Choices::default() };
         if graph::is_graph(&self.path) {
-            graph::plan_with(self.text(), &[], &choices, &connectors).map_err(|errors| Error::join(errors).unwrap())
+            graph::plan_with(self.text(), &[], choices, &connectors).map_err(|errors| Error::join(errors).unwrap())
         } else {
-            sql::plan_with(self.text(), &[], &choices, &connectors)
+            sql::plan_with(self.text(), &[], choices, &connectors)
         }
     }
 }

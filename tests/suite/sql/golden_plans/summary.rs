@@ -8,26 +8,34 @@
 
 use super::definitions::{Definition, short_digest};
 use super::matching::assert_matches_itself;
-use highwater_plan::{Lineage, Revision, Rules};
+use highwater_plan::{Choices, Lineage, Revision, Rules};
 
-/// The old rules with their labels, the newest first.
-const OLD_RULES: [(&str, Rules); 4] = [
-    ("3", Rules::OF_0_3),
-    ("2", Rules { revision: Revision::Second, doubles: false, before_0_4: false }),
-    ("1", Rules { revision: Revision::First, doubles: false, before_0_4: false }),
-    ("doubles", Rules { revision: Revision::First, doubles: true, before_0_4: false }),
-];
+/// The label of the values of 0.5.0, with which an upgrade compares a checkpoint.
+const FORMER_VALUES: &str = "0.5";
+
+/// The labels of the old rules, the newest first.
+const OLD_RULES: [&str; 5] = [FORMER_VALUES, "3", "2", "1", "doubles"];
+
+fn choices_of(label: &str) -> Choices {
+    let rules = match label {
+        "3" => Rules::OF_0_3,
+        "2" => Rules { revision: Revision::Second, ..Rules::default() },
+        "1" | "doubles" => Rules { revision: Revision::First, doubles: label == "doubles", before_0_4: false },
+        _ => Rules::default(),
+    };
+    Choices { rules, has_former_values: label == FORMER_VALUES, ..Choices::default() }
+}
 
 /// The lines of `definition` under the current rules.
 pub fn of_states(definition: &Definition) -> String {
-    describe(definition, Rules::default()).0
+    describe(definition, "current").0
 }
 
 /// Plans `definition` by all rules, and groups those with the same digest.
 pub fn of_all_rules(definition: &Definition) -> String {
-    let current = describe(definition, Rules::default());
-    let old = OLD_RULES[..if is_repeatable(definition) { OLD_RULES.len() } else { 1 }].iter();
-    let old = old.map(|(label, rules)| (*label, describe(definition, *rules)));
+    let current = describe(definition, "current");
+    let old = OLD_RULES[..if is_repeatable(definition) { OLD_RULES.len() } else { 2 }].iter();
+    let old = old.map(|label| (*label, describe(definition, label)));
     let mut groups: Vec<(String, String)> = Vec::new();
     for (label, (lines, skips)) in [("current", current.clone())].into_iter().chain(old) {
         let digest = short_digest(&format!("{lines}{skips}"));
@@ -43,8 +51,7 @@ pub fn of_all_rules(definition: &Definition) -> String {
 /// As [`of_all_rules`], but plans only by the newest rules in each `recorded` line.
 pub fn of_recorded_rules(definition: &Definition, recorded: &str) -> String {
     let check = |(labels, _): (&str, &str)| {
-        let old = OLD_RULES.iter().find(|(label, _)| labels.starts_with(label));
-        let (lines, skips) = describe(definition, old.map(|(_, rules)| *rules).unwrap_or_default());
+        let (lines, skips) = describe(definition, labels.split(',').next().unwrap());
         format!("{labels} {}", short_digest(&format!("{lines}{skips}")))
     };
     Vec::from_iter(recorded.lines().filter_map(|line| line.split_once(' ')).map(check)).join("\n")
@@ -57,8 +64,8 @@ fn is_repeatable(definition: &Definition) -> bool {
 }
 
 /// The lines of the states and outputs, and the digests under which a checkpoint counts the failing rows that steps have left out.
-fn describe(definition: &Definition, rules: Rules) -> (String, String) {
-    let Ok(plan) = definition.plan(rules) else { return ("refused".to_owned(), String::new()) };
+fn describe(definition: &Definition, label: &str) -> (String, String) {
+    let Ok(plan) = definition.plan(&choices_of(label)) else { return ("refused".to_owned(), String::new()) };
     assert_matches_itself(&definition.title, &plan);
     let descriptors = plan.state_descriptors();
     let describe = |(step, lineage): (usize, Lineage)| {

@@ -255,7 +255,7 @@ fn following_the_advice_about_dropped_state_gives_right_results() {
     let refused = Refused(required, "--from-now", "table \"people\" … lacks column \"age\" … without NOT NULL");
     check(teams, &[refused, Gives(nullable, "--from-now", "t: 2 1, 3 2, 4 40")]);
 
-    let [now, declared] = &["now()", "read_at"].map(|clock| {
+    let [now, declared] = &["PROCTIME()", "read_at"].map(|clock| {
         let query = format!("SELECT id, CASE WHEN date_part('year', {clock}) > 2000 THEN team + 1 END FROM people");
         people("INT, read_at AS PROCTIME()", &view("v", &query))
     });

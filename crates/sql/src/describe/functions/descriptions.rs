@@ -335,7 +335,12 @@ pub(super) const DESCRIPTIONS: &[(FunctionKind, &str, &str, &str, &str)] = &[
 ];
 
 /// Descriptions that replace wrong ones in DataFusion's documentation.
-pub(super) const CORRECTIONS: [(&str, &str); 1] = [("empty", "True if the array has no elements")];
+pub(super) const CORRECTIONS: &[(&str, &str)] = &[
+    ("array_remove", "Removes all elements from the array that equal the given value"),
+    ("array_replace", "Replaces all elements of the array that equal `from` with `to`"),
+    ("empty", "True if the array has no elements"),
+    ("generate_series", "A row for each value from `start` to `stop`. For an array, see `range`"),
+];
 
 /// Functions that only DataFusion's own scans of files can evaluate. They are not listed.
 pub(super) const UNLISTED: [&str; 2] = ["file_row_index", "input_file_name"];
@@ -349,6 +354,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "bit_xor(flags)",
     "decode('6869', 'hex')",
     "encode('hi', 'hex') = '6869'",
+    "generate_series(1, 3) -- three rows",
     "get_field(address, 'city')",
     "ltrim('007', '0')",
     "percentile_cont(0.75) WITHIN GROUP (ORDER BY price)",

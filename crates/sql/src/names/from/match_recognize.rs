@@ -5,6 +5,7 @@ mod reader;
 use super::match_rows::MatchRows;
 use super::windows::interval_micros;
 use crate::names::errors::at;
+use crate::names::values::postgres;
 use crate::text::tokens::WITHIN;
 use arrow::datatypes::{Field, FieldRef, Metadata};
 use datafusion_common::config::ConfigOptions;
@@ -30,6 +31,8 @@ use std::sync::Arc;
 pub(crate) struct MatchRecognize {
     /// False with `Old::UnsortedPatternColumns`. Those states have their columns in hash order, so a fixed order would never match some of them.
     pub sorts_columns: bool,
+    /// Gives the input PostgreSQL's values, and with them the types that the pattern is bound to.
+    pub rewrite_input: fn(LogicalPlan) -> Result<LogicalPlan>,
 }
 
 impl RelationPlanner for MatchRecognize {
@@ -65,7 +68,9 @@ impl RelationPlanner for MatchRecognize {
         add_variables(&pattern, &mut variables, context)?;
         mark_optional(&mut variables);
 
-        let input = with_final_types(context.plan(*table)?, context.context_provider().options())?;
+        let input = context.plan(*table)?;
+        let input = if postgres::applies_in(context.context_provider()) { (self.rewrite_input)(input)? } else { input };
+        let input = with_final_types(input, context.context_provider().options())?;
         let names: Vec<String> = variables.iter().map(|variable| variable.name.clone()).collect();
         let mut reader = Reader { context, input: input.schema(), names: &names, current: None };
         let keys = partition_by.iter().map(|key| reader.column(key, "PARTITION BY")).collect::<Result<Vec<_>>>()?;

@@ -17,7 +17,9 @@ const TOTAL: &str = "array_contains array_element array_has array_length btrim c
     concat_ws contains current_watermark date_format date_of_text date_part date_trunc decode_value encode_value ends_with endswith floor_time get_field greatest hash_code \
     hour if interval_times is_alpha is_decimal is_digit is_json item json_subscript justified kept least left length locate lower ltrim md5 minute \
     nan_high nan_low now null_if_any_null nullable nullif nvl nvl2 padded_time right row_key rtrim split_index starts_with startswith strpos substr \
-    text_of_value time_digits timestampadd timestampdiff to_decimal to_integer upper varchar variant_json variant_text without_exponent without_fraction";
+    text_of_value time_digits timestampadd timestampdiff to_decimal to_integer upper varchar variant_json variant_text without_exponent without_fraction \
+    as_interval elements_to_text replacement round_as_numeric round_half_even round_time significant_digits to_text try_read_interval \
+    try_read_timestamp try_read_timestamptz";
 
 /// Functions that have a result for each first argument if the others are constants.
 const TOTAL_WITH_CONSTANTS: &str =

@@ -1,18 +1,27 @@
-//! PostgreSQL's dialect while names are resolved: the operators and types that DataFusion's planner would refuse, or would not tell apart.
+//! PostgreSQL's values in the default dialect (ADR 58).
 //!
-//! `queries/plan_passes/postgres.rs` then corrects the values.
+//! This file has the operators and types that DataFusion's planner would refuse, or would not tell apart, while it resolves names.
+//! [`expressions`] then corrects the values.
+
+pub(crate) mod calls;
+pub(crate) mod casts;
+pub(crate) mod derived_types;
+pub(crate) mod expressions;
+pub(crate) mod operators;
+pub(crate) mod types;
 
 use crate::text::types::arrow_type;
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::{DFSchema, Result};
-use datafusion_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr};
-use datafusion_expr::{Expr, ExprSchemable, GetFieldAccess, Operator, cast, lit, when};
-use datafusion_functions::core::greatest;
+use datafusion_expr::planner::{ContextProvider, ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr};
+use datafusion_expr::{Expr, ExprSchemable, GetFieldAccess, Operator, cast, lit};
 use datafusion_functions::regex::regexp_match;
 use datafusion_functions_nested::expr_fn::array_element;
 use highwater_core::batch::opaque::Opaque;
 use highwater_core::batch::variant::is_variant;
 use highwater_functions::json::constructors::cast_to_jsonb;
+use highwater_functions::json::variant::SUBSCRIPT;
+use highwater_functions::numeric::decimals;
 use highwater_functions::postgres::numbers::arithmetic;
 use highwater_functions::postgres::numeric::{DIGITS_MAX, QUOTIENT_DIGITS, is_wide, places_of, wide_type};
 use highwater_functions::temporal::times::{INTERVAL, date_part, is_length};
@@ -26,14 +35,25 @@ pub(crate) const EXTRACT: &str = "extract";
 pub(crate) const JSON: &str = "json";
 pub(crate) const JSONB: &str = "jsonb";
 pub(crate) const NUMERIC: &str = "numeric";
+pub(crate) const STRING: &str = "string";
+
+/// The name of a function that a catalog has only if its expressions have PostgreSQL's values. No text can call it.
+pub(crate) const MARKER: &str = "values of PostgreSQL";
+
+/// True if the expressions that are planned with `catalog` have PostgreSQL's values.
+pub(crate) fn applies_in(catalog: &dyn ContextProvider) -> bool {
+    catalog.get_function_meta(MARKER).is_some()
+}
 
 /// The target of a cast to `sql`, if Arrow's type does not say all about it. The field's name says the rest.
-pub(crate) fn cast_target(sql: &SqlType) -> Option<Field> {
+pub(crate) fn cast_target(sql: &SqlType, is_port: bool) -> Option<Field> {
+    use ExactNumberInfo::{None as NoDigits, Precision};
     Some(match sql {
-        SqlType::JSON => Field::new(JSON, Opaque::Variant.data_type(), true),
+        SqlType::JSON if is_port => Field::new(JSON, Opaque::Variant.data_type(), true),
         SqlType::JSONB => Field::new(JSONB, Opaque::Variant.data_type(), true),
-        // the port's spelling of `numeric` without a precision
-        SqlType::Dec(ExactNumberInfo::PrecisionAndScale(38, 9)) => {
+        SqlType::String(_) if !is_port => Field::new(STRING, DataType::Utf8, true),
+        SqlType::Float(NoDigits | Precision(25..)) => Field::new("", DataType::Float64, true),
+        SqlType::Numeric(NoDigits) | SqlType::Decimal(NoDigits) | SqlType::Dec(NoDigits) => {
             Field::new(NUMERIC, wide_type(QUOTIENT_DIGITS), true)
         }
         SqlType::Timestamp(Some(digits @ ..6), _) | SqlType::Time(Some(digits @ ..6), _) => {
@@ -48,6 +68,15 @@ pub(crate) fn string_of(expr: &Expr) -> Option<&str> {
     expr.as_literal()?.try_as_str()?
 }
 
+/// True for a part of a VARIANT that is named after a dot, which PostgreSQL cannot write.
+pub(crate) fn is_dotted(value: &Expr) -> bool {
+    match value {
+        Expr::Alias(alias) => matches!(&*alias.expr, Expr::ScalarFunction(call) if call.name() == SUBSCRIPT),
+        Expr::ScalarFunction(call) if call.name() == SUBSCRIPT => is_dotted(&call.args[0]),
+        _ => false,
+    }
+}
+
 /// Gives `expr` this type if it is a parameter.
 pub(crate) fn set_parameter_type(expr: &mut Expr, data_type: &DataType) {
     if let Expr::Placeholder(parameter) = expr {
@@ -56,7 +85,7 @@ pub(crate) fn set_parameter_type(expr: &mut Expr, data_type: &DataType) {
 }
 
 /// True if `op` of these types needs [`arithmetic`]: it divides a decimal, or Arrow's decimal may have too few digits for its result.
-pub(crate) fn needs_more_digits(op: Operator, left: &DataType, right: &DataType) -> bool {
+pub(crate) fn needs_more_digits(op: Operator, left: &DataType, right: &DataType, is_port: bool) -> bool {
     let Some(((left_whole, left_scale), (right_whole, right_scale))) = places_of(left).zip(places_of(right)) else {
         return false;
     };
@@ -68,12 +97,20 @@ pub(crate) fn needs_more_digits(op: Operator, left: &DataType, right: &DataType)
         Operator::Multiply => left_whole + left_scale + right_whole + right_scale,
         _ => left_whole.max(right_whole) + 1 + left_scale.max(right_scale),
     };
-    digits > DIGITS_MAX && (left.is_decimal() || right.is_decimal())
+    // A pipeline would narrow the result again, so it takes the function for 128 bits if that loses no place.
+    let exact_scale = if op == Operator::Multiply { left_scale + right_scale } else { left_scale.max(right_scale) };
+    let narrow = || decimals::instead_of(op, left, right, false)?.return_type(&[left.clone(), right.clone()]).ok();
+    let is_exact = || narrow().as_ref().and_then(places_of).is_some_and(|(_, scale)| scale == exact_scale);
+    digits > DIGITS_MAX
+        && (left.is_decimal() || right.is_decimal())
+        && (is_port || op == Operator::Divide || !is_exact())
 }
 
 /// Plans PostgreSQL's operators.
 #[derive(Debug)]
-pub(crate) struct PostgresOperators;
+pub(crate) struct PostgresOperators {
+    pub is_port: bool,
+}
 
 impl ExprPlanner for PostgresOperators {
     fn plan_binary_op(&self, mut raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
@@ -102,12 +139,15 @@ impl ExprPlanner for PostgresOperators {
             (Divide, Operator::Divide),
         ];
         if let Some((_, op)) = operators.into_iter().find(|(written, _)| *written == raw.op)
-            && needs_more_digits(op, &left, &right)
+            && needs_more_digits(op, &left, &right, self.is_port)
         {
             return Ok(PlannerResult::Planned(arithmetic(op).call(vec![raw.left, raw.right])));
         }
-        resolve_unknown(&mut raw.left, &raw.op, &right);
-        resolve_unknown(&mut raw.right, &raw.op, &left);
+        // Elsewhere a string beside a VARIANT need not be JSON.
+        if self.is_port || !(is_variant(&left) || is_variant(&right)) {
+            resolve_unknown(&mut raw.left, &raw.op, &right);
+            resolve_unknown(&mut raw.right, &raw.op, &left);
+        }
         Ok(PlannerResult::Original(raw))
     }
 
@@ -123,7 +163,7 @@ impl ExprPlanner for PostgresOperators {
         Ok(PlannerResult::Original(args))
     }
 
-    /// A negative subscript is outside of the array; it does not count from the end.
+    /// Gives types to the parameters in subscripts.
     fn plan_field_access(
         &self,
         mut access: RawFieldAccessExpr,
@@ -133,13 +173,10 @@ impl ExprPlanner for PostgresOperators {
             && matches!(access.expr.get_type(schema), Ok(DataType::List(_)))
         {
             set_parameter_type(key, &DataType::Int32);
-            **key = greatest().call(vec![cast(std::mem::take(key.as_mut()), DataType::Int64), lit(0_i64)]);
         }
         if let GetFieldAccess::ListRange { start, stop, .. } = &mut access.field_access {
             for bound in [start, stop] {
                 set_parameter_type(bound, &DataType::Int32);
-                let written = cast(std::mem::take(bound.as_mut()), DataType::Int64);
-                **bound = when(written.clone().lt(lit(0_i64)), lit(0_i64)).otherwise(written)?;
             }
         }
         Ok(PlannerResult::Original(access))

@@ -2,6 +2,8 @@
 //!
 //! They are passes of `queries/plan_passes.rs`, which says what each does, in the same order.
 
+use super::postgres::types::Context;
+use super::postgres::{self, expressions};
 use super::row_queries::RowQueries;
 use super::{by_type, doubles, flink_casts, operands, simplifier};
 use crate::names::time::time_zone;
@@ -21,6 +23,7 @@ pub(crate) fn rewrite_value(value: Expr, schema: &DFSchema, catalog: &dyn Contex
         failures_are_null: false,
         takes_subqueries: true,
     };
+    let value = if postgres::applies_in(catalog) { expressions::rewrite_value(value, schema)? } else { value };
     let value = queries.compile_in(value, schema)?.data;
     finish_value(coerce_value(value, schema, catalog)?, schema, catalog)
 }
@@ -35,7 +38,11 @@ pub(crate) fn coerce_value(value: Expr, schema: &DFSchema, catalog: &dyn Context
 
 /// The passes after [`coerce_value`].
 pub(crate) fn finish_value(value: Expr, schema: &DFSchema, catalog: &dyn ContextProvider) -> Result<Expr> {
-    let value = time_zone::localize_value(value, schema, catalog.options())?;
+    let value = if postgres::applies_in(catalog) {
+        expressions::localize_value(value, Context::new(schema, None))?.data
+    } else {
+        time_zone::localize_value(value, schema, catalog.options())?
+    };
     simplify_value(value, schema, catalog)
 }
 

@@ -3,7 +3,7 @@
 //! DataFusion asks its planners only about operators and subscripts. So `syntax_passes/variants.rs` puts calls and other expressions under
 //! a hidden operator, whose planner sees them with their types.
 
-use super::postgres::string_of;
+use super::postgres::{is_dotted, string_of};
 use crate::text::calls::hidden;
 use crate::text::dialect::normal;
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -39,7 +39,9 @@ const JSON_READERS: [&str; 8] =
 #[derive(Debug)]
 pub(crate) struct VariantOperators {
     /// True for the PostgreSQL port, where positions count from 0 and results have the text of `jsonb`.
-    pub is_postgres: bool,
+    pub is_port: bool,
+    /// True if a subscript that PostgreSQL would count from 0 must not count from 1.
+    pub has_postgres_values: bool,
 }
 
 impl ExprPlanner for VariantOperators {
@@ -88,7 +90,21 @@ impl ExprPlanner for VariantOperators {
         }
         let key = match access.field_access {
             GetFieldAccess::NamedStructField { name } => lit(name),
-            GetFieldAccess::ListIndex { key } if *key == lit(0_i64) && !self.is_postgres => {
+            GetFieldAccess::ListIndex { key }
+                if self.has_postgres_values
+                    && !self.is_port
+                    && !is_dotted(&access.expr)
+                    && key.get_type(schema).is_ok_and(|key| key.is_integer()) =>
+            {
+                return match operators::operator("->").filter(|_| *key == lit(0_i64)) {
+                    Some(function) => Ok(PlannerResult::Planned(function.call(vec![access.expr, *key]))),
+                    None => plan_err!(
+                        "this subscript of a VARIANT counts from 0 in PostgreSQL, and from 1 in Flink\n\
+                         write v -> 0 for the first element, v -> 1 for the second, and so on"
+                    ),
+                };
+            }
+            GetFieldAccess::ListIndex { key } if *key == lit(0_i64) && !self.is_port => {
                 return plan_err!(
                     "a subscript counts from 1, so [0] is always NULL\nthe first element is v[1], or v -> 0"
                 );
@@ -98,7 +114,7 @@ impl ExprPlanner for VariantOperators {
                 return plan_err!("a VARIANT has no slices\ncast it to ARRAY<VARIANT> first");
             }
         };
-        Ok(PlannerResult::Planned(match operators::operator("->").filter(|_| self.is_postgres) {
+        Ok(PlannerResult::Planned(match operators::operator("->").filter(|_| self.is_port) {
             Some(function) => function.call(vec![access.expr, key]),
             None => subscript(access.expr, key),
         }))
@@ -135,7 +151,7 @@ impl VariantOperators {
             gives_variant(side, schema)
                 || is_json_literal(side, &['{', '['])
                 || is_json_literal(side, &['"']) && sides.into_iter().any(is_extracted)
-                || self.is_postgres && string_of(side).is_some()
+                || self.is_port && string_of(side).is_some()
         };
         let is_list = |side: &Expr| matches!(side.get_type(schema), Ok(DataType::List(_)));
         let is_key = |key: DataType| key.is_string() || key.is_integer() || key.is_null();
@@ -153,12 +169,12 @@ impl VariantOperators {
             _ => sides.into_iter().all(is_json),
         };
         let Some(function) = edits::operator(&raw.op.to_string()).filter(|_| is_edit) else {
-            let text = if self.is_postgres { as_json } else { as_text };
+            let text = if self.is_port { as_json } else { as_text };
             replace_variants(vec![&mut raw.left, &mut raw.right], schema, &text);
             return Ok(PlannerResult::Original(raw));
         };
         let edited = function.call(vec![raw.left, raw.right]);
-        Ok(PlannerResult::Planned(if self.is_postgres { cast_to_jsonb().call(vec![edited]) } else { edited }))
+        Ok(PlannerResult::Planned(if self.is_port { cast_to_jsonb().call(vec![edited]) } else { edited }))
     }
 }
 

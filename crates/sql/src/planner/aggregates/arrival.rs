@@ -1,6 +1,7 @@
-//! Aggregates that need the positions of their rows: for `FIRST_VALUE`, `LAST_VALUE`, `LISTAGG` and `ARRAY_AGG` in Flink's dialect, or to
-//! give each group the position of its last row.
+//! Aggregates that need the positions of their rows: for `first_value`, `last_value`, `string_agg` and `array_agg`, or to give each group
+//! the position of its last row.
 
+use crate::planner::order::ordered::has_map;
 use crate::planner::requirements::{Carry, Requirement};
 use crate::planner::state::Context;
 use crate::planner::stream::{Place, PositionOf, Role, Stream};
@@ -8,7 +9,7 @@ use crate::planner::{Planner, unaliased};
 use crate::queries::arrival::{ORDERED, has_no_order, with_order};
 use arrow::datatypes::{Field, Fields, Metadata};
 use datafusion_common::{Column, DFSchema};
-use datafusion_expr::expr::{AggregateFunction, NullTreatment};
+use datafusion_expr::expr::{AggregateFunction, AggregateFunctionParams, NullTreatment, Sort};
 use datafusion_expr::logical_plan::{Aggregate, EmptyRelation, LogicalPlan};
 use datafusion_expr::{Expr as Logical, ExprSchemable};
 use datafusion_functions_aggregate::expr_fn::{max, min};
@@ -30,6 +31,24 @@ impl Planner<'_> {
         }
         let (stream, ordered, _) = self.input_with_order(aggregate, Carry::All, emit_final)?;
         self.aggregate(stream, &ordered, emit_final).map(Some)
+    }
+
+    /// Lowers `aggregate` over `stream` so that the order of the input breaks the ties of its calls, in the default dialect.
+    pub(in crate::planner) fn aggregate_in_input_order(
+        &mut self,
+        stream: Stream,
+        aggregate: &Aggregate,
+        emit_final: bool,
+    ) -> Result<Stream> {
+        if !self.follows_input_order() || !aggregate.aggr_expr.iter().any(has_ties) {
+            return self.aggregate(stream, aggregate, emit_final);
+        }
+        if self.input_order_breaks_ties(&stream) {
+            self.require(Requirement::TiedInput(LogicalPlan::Aggregate(aggregate.clone())));
+        }
+        let order = stream.positions();
+        let (stream, ordered, _) = self.with_order_as_columns(stream, aggregate, &order)?;
+        self.aggregate(stream, &ordered, emit_final)
     }
 
     /// True if the result of a call in `aggregate` depends on the order of arrival.
@@ -116,12 +135,22 @@ impl Planner<'_> {
             }
         }
         self.query.context = outer;
-        let mut stream = stream?;
+        let stream = stream?;
         let mut order = stream.positions();
         if order.is_empty() {
             // the rows of a custom operator have no positions
             order.extend(stream.roles.iter().position(|role| *role == Role::Time));
         }
+        self.with_order_as_columns(stream, aggregate, &order)
+    }
+
+    /// Makes the hidden columns `order` of `stream` further columns of the query. Returns the same as [`Planner::input_with_order`].
+    fn with_order_as_columns(
+        &self,
+        mut stream: Stream,
+        aggregate: &Aggregate,
+        order: &[usize],
+    ) -> Result<(Stream, Aggregate, Vec<Logical>)> {
         // as columns of the query, positions pass all rewrites of the aggregate like any other argument
         stream.keep_only(Carry::Nothing);
         stream.columns.extend(order.iter().copied().map(Place::Row));
@@ -133,6 +162,8 @@ impl Planner<'_> {
         let mut calls = aggregate.aggr_expr.clone();
         if self.follows_flink() {
             calls = calls.into_iter().map(|call| in_order(call, &order, &schema)).collect::<Result<_>>()?;
+        } else if self.follows_input_order() {
+            calls = with_ties_broken(calls, if self.input_order_breaks_ties(&stream) { &order } else { &[] }, &schema)?;
         }
         // the input stands for rows that are lowered already
         let input = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: Arc::new(schema) });
@@ -140,6 +171,41 @@ impl Planner<'_> {
         let ordered = Aggregate::try_new_with_schema(Arc::new(input), keys, calls, results).map_err(from_datafusion)?;
         Ok((stream, ordered, order))
     }
+}
+
+/// The parameters of `call`, if its result depends on the order of rows that its ORDER BY does not tell apart.
+fn tied_parameters(call: &mut Logical) -> Option<&mut AggregateFunctionParams> {
+    match call {
+        Logical::Alias(alias) => tied_parameters(&mut alias.expr),
+        Logical::AggregateFunction(AggregateFunction { func, params }) if !params.distinct => {
+            // Without an ORDER BY, `first_value` is refused.
+            let is_collected = matches!(func.name(), "array_agg" | "string_agg");
+            (is_collected || ORDERED.contains(&func.name()) && !params.order_by.is_empty()).then_some(params)
+        }
+        _ => None,
+    }
+}
+
+fn has_ties(call: &Logical) -> bool {
+    tied_parameters(&mut call.clone()).is_some()
+}
+
+/// `calls` with the `positions` of rows after each ORDER BY. Without any, the values of all calls take their place, so that the elements
+/// of their results still line up.
+fn with_ties_broken(mut calls: Vec<Logical>, positions: &[Logical], schema: &DFSchema) -> Result<Vec<Logical>> {
+    let tied = Vec::from_iter(calls.iter_mut().filter_map(tied_parameters).map(|params| params.clone()));
+    for call in calls.iter_mut().filter(|_| !positions.is_empty() || tied.len() > 1) {
+        let name = call.schema_name().to_string();
+        let Some(params) = tied_parameters(call) else { continue };
+        let is_time = |sort: &&Sort| sort.expr.get_type(schema).is_ok_and(|kind| kind.is_temporal());
+        let is_ascending = params.order_by.iter().rfind(is_time).is_none_or(|time| time.asc);
+        let values = tied.iter().filter(|other| other.filter == params.filter).filter_map(|other| other.args.first());
+        let values = values.filter(|value| value.get_type(schema).is_ok_and(|kind| !has_map(&kind)));
+        let keys = if positions.is_empty() { values.cloned().collect() } else { positions.to_vec() };
+        params.order_by.extend(keys.into_iter().map(|key| Sort::new(key, is_ascending, false)));
+        *call = std::mem::take(call).alias_if_changed(name).map_err(from_datafusion)?;
+    }
+    Ok(calls)
 }
 
 /// `call` so that it takes its rows in `order`, if its result depends on one. `schema` has the columns of the rows.

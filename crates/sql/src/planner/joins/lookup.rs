@@ -168,7 +168,7 @@ impl Planner<'_> {
                 outside.lookup.key().iter().any(|key| place == Some(Place::Row(*key)))
             };
             let keys = Vec::from_iter(pairs.iter().filter(is_key).cloned());
-            rest.extend(self.recheck_converted_keys(&keys, join.left.schema(), right.schema(), name));
+            rest.extend(Self::recheck_converted_keys(&keys, join.left.schema(), right.schema(), name)?);
         }
         let mut values = key_values(&mut pairs, &rest, join, &right, &results, name, outside.lookup.key())?;
         rest.extend(pairs.into_iter().map(|(_, part)| part));
@@ -204,14 +204,13 @@ impl Planner<'_> {
     }
 
     /// The key equalities to keep as residual conditions, because the cast to the key's type is lossy: 1.5 and '01' both look up key 1.
-    /// Warns if ON casts a key column of table `name` to an integer.
+    /// Fails if ON casts a key column of table `name` to an integer.
     fn recheck_converted_keys(
-        &mut self,
         pairs: &[([Logical; 2], Logical)],
         left: &DFSchema,
         right: &DFSchema,
         name: &str,
-    ) -> Vec<Logical> {
+    ) -> Result<Vec<Logical>> {
         let mut rechecked = Vec::new();
         for ([value, key], equality) in pairs {
             let (Some(column), Ok(compared)) = (bare(without_casts(key)), value.get_type(left)) else { continue };
@@ -221,14 +220,14 @@ impl Planner<'_> {
             }
             rechecked.push(equality.clone());
             if compared.is_integer() {
-                self.warnings.push(format!(
-                    "column '{}' of '{name}' is cast to an integer in ON. As a lookup key it finds only rows that have that very integer, \
-                     not 2.25 or '02' for 2: cast the other side instead",
+                let error = format!(
+                    "column '{}' of '{name}' is cast to an integer in ON, but a lookup of 2 would not find 2.25 or '02'",
                     column.name()
-                ));
+                );
+                return Err(Error::invalid(error).help("cast the other side to the type of that column instead"));
             }
         }
-        rechecked
+        Ok(rechecked)
     }
 
     /// Adds a lookup for the rows of `left`. If they carry the place that each was read from, that is the last column of their output.

@@ -107,12 +107,14 @@ impl Planner<'_> {
         if let Some(keep) = &keep {
             self.filter(&mut left, keep, join.left.schema())?;
         }
-        // in Flink, the last to arrive of a key's versions with the same time counts
+        // the last of a key's versions with the same time counts
         let carry = self.carry_of_input(&right, Carry::Nothing);
         let versions = |planner: &mut Self| planner.carrying(carry, |planner| planner.versions(&right, emit_final));
         let mut streams = [left, self.feeding_windows(None, versions)?];
         if self.env.dialect == Dialect::Flink && streams[1].emit != Emit::Updating {
             self.require(Requirement::OrderedInput(right.clone()));
+        } else if self.input_order_breaks_ties(&streams[1]) {
+            self.require(Requirement::TiedInput(right.clone()));
         }
         streams.iter_mut().try_for_each(|stream| assign_windows(self, stream))?;
         let what = match join.newest {

@@ -152,7 +152,7 @@ impl Planner<'_> {
 }
 
 /// True if values of this type have no order.
-fn has_map(data_type: &DataType) -> bool {
+pub(in crate::planner) fn has_map(data_type: &DataType) -> bool {
     match data_type {
         DataType::Map(..) => true,
         DataType::List(element) => has_map(element.data_type()),

@@ -17,8 +17,9 @@ use crate::text::settings::Dialect;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::DFSchema;
 use datafusion_expr::logical_plan::{Aggregate, Join, LogicalPlan};
-use datafusion_expr::{cast, col};
+use datafusion_expr::{cast, col, ident};
 use highwater_core::error::Result;
+use highwater_functions::Rowwise;
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{Action, Emit, JoinKind, JoinScope, JoinStep, Old, Position, SortColumn, StepId};
 use std::sync::Arc;
@@ -115,7 +116,40 @@ impl Planner<'_> {
 
     /// The positions that `node` asks of its input, if it is to pass on `wanted`.
     pub(in crate::planner) fn carry_of_input(&self, node: &LogicalPlan, wanted: Carry) -> Carry {
-        if self.is_required(&Requirement::OrderedInput(node.clone())) { wanted.max(Carry::Rows) } else { wanted }
+        if self.is_required(&Requirement::OrderedInput(node.clone())) {
+            wanted.max(Carry::Rows)
+        } else if self.is_required(&Requirement::TiedInput(node.clone())) {
+            wanted.max(Carry::Ties)
+        } else {
+            wanted
+        }
+    }
+
+    /// True if the query has the default dialect's rules for ties.
+    pub(in crate::planner) fn follows_input_order(&self) -> bool {
+        self.env.has_postgres_values && !self.rules.is_old() && !self.query.has_ties_by_value
+    }
+
+    /// True if the order of the input breaks the ties among the rows of `stream`. Changing rows and those of a served view have no such order.
+    pub(in crate::planner) fn input_order_breaks_ties(&self, stream: &Stream) -> bool {
+        let is_served = |id: StepId| matches!(&self.steps[id].action, Action::Source(it) if it.connector == "memory");
+        self.follows_input_order()
+            && stream.emit != Emit::Updating
+            && !(self.env.reads_served_views && self.sources_of(stream.base).into_iter().any(is_served))
+    }
+
+    /// Makes the positions of `stream`, which reads a table, follow the order of the input if they only break ties.
+    pub(in crate::planner) fn put_in_input_order(&self, stream: &mut Stream) -> Result<()> {
+        let (Carry::Ties, &[row]) = (self.query.context.carry, stream.positions().as_slice()) else { return Ok(()) };
+        let types = |given: &[DataType]| Ok((given.to_vec(), given[0].clone()));
+        let function = Rowwise::new("in_input_order", types, |columns, _| Ok(Position::in_input_order(&columns[0])));
+        let value = function.planned().call(vec![ident(stream.rows.field(row).name())]);
+        let schema = Schema::new(vec![stream.rows.field(row).clone()]);
+        let value = compile(&value, &DFSchema::try_from(schema.clone()).map_err(from_datafusion)?, &schema)?;
+        let mut builder = ProjectBuilder::of_all(stream);
+        builder.exprs[row] = value.replace_columns(|_, _| Expr::column(stream.rows.field(row).name(), row))?;
+        builder.apply(stream);
+        Ok(())
     }
 
     /// Reports a scan of `name` that needs more positions than were planned. That happens where the kind of a join depends on the steps of
@@ -135,8 +169,7 @@ impl Planner<'_> {
         self.env.dialect == Dialect::Flink && !(is_updating && self.rules.has(Old::PartialArrivalOrder))
     }
 
-    /// `order`, followed by the positions of `stream` where arrival breaks its ties: if it has processing time, and by `ties` in Flink's
-    /// dialect. `stream` is the input of `node`.
+    /// `order`, followed by the positions of `stream` if it has processing time, or `ties` that matter. `stream` is the input of `node`.
     pub(in crate::planner) fn with_ties_broken(
         &mut self,
         node: &LogicalPlan,
@@ -151,6 +184,12 @@ impl Planner<'_> {
                 let is_newest_first = |sort: &SortColumn| sort.descending && stream.is_event_time(sort.column);
                 // Flink deduplicates only append-only rows
                 !is_updating && ties == Ties::Deduplication && matches!(order, [sort] if is_newest_first(sort))
+            }
+            (None, Some(_)) if self.input_order_breaks_ties(stream) => {
+                self.require(Requirement::TiedInput(node.clone()));
+                // Of two rows with equal times, the later one counts as the later.
+                let time = order.iter().rfind(|sort| stream.rows.field(sort.column).data_type().is_temporal());
+                return order.iter().copied().chain(stream.by_position(time.is_some_and(|it| it.descending))).collect();
             }
             (None, _) => return order.to_vec(),
         };
@@ -290,7 +329,7 @@ impl Stream {
     pub(in crate::planner) fn keep_only(&mut self, carry: Carry) {
         for role in &mut self.roles {
             let needs = match role {
-                Role::Position(PositionOf::EventTime | PositionOf::Row | PositionOf::JoinedRow) => Carry::Rows,
+                Role::Position(PositionOf::EventTime | PositionOf::Row | PositionOf::JoinedRow) => Carry::Ties,
                 Role::Position(PositionOf::Window) => Carry::RowsAndWindows,
                 _ => Carry::Nothing,
             };

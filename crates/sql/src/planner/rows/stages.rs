@@ -5,9 +5,9 @@ use crate::names::time::clock::{self, reads_step_clock};
 use crate::names::values::compile::compile_with_random;
 use crate::planner::stream::{PendingWindows, Place, ProjectBuilder, Role, Stream};
 use crate::planner::windows::assign_windows;
-use crate::planner::{Planner, bare};
+use crate::planner::{Planner, bare, unaliased};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
-use datafusion_common::DFSchema;
+use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::Expr as Logical;
 use datafusion_expr::logical_plan::Unnest;
 use highwater_core::error::{Error, Result};
@@ -20,6 +20,13 @@ use std::sync::Arc;
 
 /// Prefix of DataFusion's names for lists that are unnested.
 const UNNEST_PLACEHOLDER: &str = "__unnest_placeholder";
+
+/// The time that `expr` rounds to milliseconds or less, as `CAST(time AS TIMESTAMP(3))` does.
+fn rounded_time(expr: &Logical) -> Option<&Logical> {
+    let Logical::ScalarFunction(call) = unaliased(expr) else { return None };
+    let is_fine = |unit: &Logical| matches!(unit.as_literal(), Some(ScalarValue::Int64(Some(..=1000))));
+    call.args.first().filter(|_| call.name() == "round_time" && call.args.get(1).is_some_and(is_fine))
+}
 
 impl Planner<'_> {
     /// Turns the pending stages of the stream into a step.
@@ -133,7 +140,12 @@ impl Planner<'_> {
                 None => Place::Row(builder.add(
                     compile_with_random(expr, &bound, &stream.rows)?,
                     Arc::clone(field),
-                    if clock::left_time(expr).is_some() { Role::Clock } else { Role::None },
+                    match rounded_time(expr).and_then(|time| stream.column_place(time, schema)) {
+                        // Rounding moves no time back across the end of a window.
+                        Some(Place::Row(row)) if stream.roles[row] == Role::Time => Role::Time,
+                        _ if clock::left_time(expr).is_some() => Role::Clock,
+                        _ => Role::None,
+                    },
                 )),
             });
         }

@@ -182,7 +182,8 @@ impl Planner<'_> {
     pub(in crate::planner) fn add_positions_to_source(&mut self, id: StepId) -> Result<()> {
         let is_keyed = self.steps.get(id + 1).is_some_and(|next| matches!(next.action, Action::Upsert { .. }));
         let Action::Source(source) = &mut self.steps[id].action else { return Ok(()) };
-        if self.requirements.of_relation(&source.table) == Carry::Nothing {
+        let carry = self.requirements.of_relation(&source.table);
+        if carry == Carry::Nothing {
             return Ok(());
         }
         let stable = self.requirements.stable_positions(&source.table).filter(|_| is_keyed);
@@ -193,7 +194,7 @@ impl Planner<'_> {
         }
         added.push(Position::field());
         source.positions = true;
-        source.in_sequence = true;
+        source.in_sequence = carry > Carry::Ties;
 
         // the place that a row was read from stays its last column
         let widen = |rows: &Schema, added: &[FieldRef]| {
@@ -372,6 +373,9 @@ impl Planner<'_> {
         self.match_scanned_retractions(&mut stream)?;
         self.scan_stable_positions(&name, &mut stream)?;
         stream.keep_only(self.query.context.carry);
+        if scan.source.is::<TableRead>() {
+            self.put_in_input_order(&mut stream)?;
+        }
         if event_column(&stream.rows).is_some() {
             // a deletion differs from its row in that column, so no step may keep it
             stream.compact();

@@ -58,8 +58,10 @@ impl Planner<'_> {
                 .any(|id| matches!(&self.steps[id].action, Action::Aggregate(spec) if spec.windowed()));
             let (kept, bounds) =
                 if has_windows { ("the results of all windows", WINDOW_BOUNDS) } else { ("all rows", BOUNDS) };
-            let advice = format!("{bounds} (if an INSERT reads the view, also SET 'temporal_filters' = 'true')");
-            self.refuse_unbounded_with(stream.base, what, kept, &advice)?;
+            let serves = std::mem::replace(&mut self.query.serves, true);
+            let refused = self.refuse_unbounded_with(stream.base, what, kept, bounds);
+            self.query.serves = serves;
+            refused?;
         }
         self.collection_input(stream, all, what, None)
     }

@@ -5,10 +5,11 @@ use super::postgres;
 use super::subquery_exprs::{subquery_mut, subquery_of};
 use crate::names::catalog::Catalog;
 use crate::names::nodes::{LIST, columns_of, is_lateral, project, unnest};
+use crate::names::values::postgres::expressions::localize_value;
+use crate::names::values::postgres::types::Context;
 use crate::names::values::row_queries::{RowQueries, reads_own_arrays};
 use crate::names::values::value_passes::{coerce_value, finish_value, simplify_value};
 use crate::queries::filtered;
-use crate::text::settings::Dialect;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, JoinType, Result};
 use datafusion_expr::logical_plan::{Join, LogicalPlan};
@@ -24,11 +25,9 @@ use std::sync::Arc;
 pub(super) fn compile_row_queries(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
     let queries = RowQueries {
         coerce: &|value, schema| coerce_value(value, schema, catalog),
-        finish: &|value, schema| match catalog.dialect() {
-            Dialect::Postgres(zone) => {
-                simplify_value(postgres::localize_value(value, schema, zone)?.data, schema, catalog)
-            }
-            Dialect::Highwater | Dialect::Flink => finish_value(value, schema, catalog),
+        finish: &|value, schema| match catalog.session_zone() {
+            None => finish_value(value, schema, catalog),
+            zone => simplify_value(localize_value(value, Context::new(schema, zone))?.data, schema, catalog),
         },
         failures_are_null: catalog.failures_are_null,
         takes_subqueries: !catalog.rules.has(Old::JoinedRowQueries),

@@ -72,7 +72,7 @@ impl VisitorMut for Syntax<'_> {
         let taken = synonyms::expand_synonym(&taken, self.catalog, span).unwrap_or(taken);
         let taken = match self.catalog.dialect() {
             Dialect::Flink => flink::rewritten(taken, &self.precisions, span),
-            Dialect::Postgres(zone) => postgres::rewrite(taken, self.catalog, zone, span),
+            Dialect::Highwater if self.catalog.has_postgres_values() => postgres::rewrite(taken, self.catalog, span),
             Dialect::Highwater => taken,
         };
         *expr = self.rewritten(taken, span);
@@ -110,13 +110,22 @@ impl Syntax<'_> {
                 let expr = Box::new(call("with_unit", vec![*expr, string(unit, span)], span));
                 Expr::Cast { kind, expr, data_type, format }
             }
+            // Such a cast changes no value, and leaves event time what it is.
+            Expr::Cast { kind, expr, data_type: DataType::Timestamp(Some(digits @ 3..), zone), format }
+                if self.catalog.has_postgres_values()
+                    && column_of(&expr).is_some()
+                    && self.precisions.of(&expr).is_some_and(|own| u64::from(own) <= digits) =>
+            {
+                Expr::Cast { kind, expr, data_type: DataType::Timestamp(None, zone), format }
+            }
+            Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => {
+                Expr::BinaryOp { left, op: BinaryOperator::PGExp, right }
+            }
             Expr::Cast { expr: ref from, ref data_type, .. } => match length_of(data_type) {
-                // PostgreSQL rounds, which its pass over the plan does
+                // PostgreSQL rounds, which the pass over the plan does
                 Some(("time_digits", _))
-                    if matches!(
-                        (self.catalog.dialect(), data_type),
-                        (Dialect::Postgres(_), DataType::Timestamp(..) | DataType::Time(..))
-                    ) =>
+                    if self.catalog.has_postgres_values()
+                        && matches!(data_type, DataType::Timestamp(..) | DataType::Time(..)) =>
                 {
                     expr
                 }

@@ -3,7 +3,6 @@
 use super::postgres::string_of;
 use crate::names::catalog::Catalog;
 use crate::text::calls::{is_call, named};
-use crate::text::settings::Dialect;
 use highwater_pgtext::arrays::parse_array;
 use sqlparser::ast::{
     Array, BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Spanned, Value,
@@ -16,8 +15,7 @@ pub(super) fn rewrite(expr: &mut Expr, catalog: &Catalog) {
     match expr {
         // MySQL, SQLite and DuckDB write `v ->> '$.a.b'`
         Expr::BinaryOp { left, op: op @ (Arrow | LongArrow), right }
-            if string_of(right).is_some_and(|path| path.starts_with("$.") || path.starts_with("$["))
-                && !matches!(catalog.dialect(), Dialect::Postgres(_)) =>
+            if string_of(right).is_some_and(|path| path.starts_with("$.") || path.starts_with("$[")) =>
         {
             **left = named("json_extract", vec![(**left).clone(), (**right).clone()], right.span());
             **right = Expr::value(Value::SingleQuotedString("{}".to_owned()));

@@ -1,4 +1,4 @@
-//! PostgreSQL's dialect in the syntax tree: the expressions whose other meaning does not depend on types.
+//! The default dialect in the syntax tree: the expressions whose other meaning does not depend on types.
 
 use super::synonyms::arguments;
 use crate::names::catalog::Catalog;
@@ -15,14 +15,14 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 /// Rewrites `expr`, whose parts are rewritten already. `span` is its place.
-pub(super) fn rewrite(expr: Expr, catalog: &Catalog, zone: Zone, span: Span) -> Expr {
+pub(super) fn rewrite(expr: Expr, catalog: &Catalog, span: Span) -> Expr {
+    let zone = catalog.session_zone().unwrap_or(Zone::UTC);
     match expr {
-        Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => {
-            Expr::BinaryOp { left, op: BinaryOperator::PGExp, right }
-        }
         Expr::Interval(mut interval) if interval.leading_field.is_none() => {
             // a sign may stand apart from its number: '1 month - 1 day'
             let text = string_of(&interval.value).map(|text| text.trim().replace("- ", "-"));
+            // In a definition, a number alone is more likely a misspelled unit than seconds.
+            let text = text.filter(|text| catalog.session_zone().is_some() || text.parse::<f64>().is_err());
             if let Some((months, days, micros)) = text.as_deref().and_then(parse_interval) {
                 *interval.value = string(format!("{months} months {days} days {micros} microseconds"), span);
             }
@@ -39,21 +39,28 @@ fn rewrite_call(function: &Function, catalog: &Catalog, zone: Zone, span: Span) 
         return make_interval(function, span);
     }
     Some(match (name.as_str(), arguments(function)?.as_slice()) {
-        ("to_date" | "to_timestamp", &[text, template]) if string_of(template).is_some_and(is_template) => {
+        // a template would read Java's minutes as a month
+        ("to_date" | "to_timestamp", &[text, template])
+            if string_of(template).is_some_and(|template| is_template(template) && !template.contains(":mm")) =>
+        {
             let reader = if name == "to_date" { "date_by_template" } else { "timestamp_by_template" };
             call(reader, vec![text.clone(), template.clone(), string(zone.to_string(), span)], span)
         }
         ("coalesce", &[value, default]) if makes_json(value) => {
             named(&name, vec![value.clone(), typed(default, DataType::JSON)], span)
         }
-        ("generate_series", &[first, last, step]) => {
+        ("generate_series", &[first, last, step])
+            if [first, last, step].into_iter().any(|it| string_of(it).is_some()) =>
+        {
             let step = typed(step, DataType::Interval { fields: None, precision: None });
             named(&name, vec![typed(first, type_of_bound(last)), typed(last, type_of_bound(first)), step], span)
         }
         ("date_trunc", &[unit, time, zone]) => {
             call("date_trunc_in_zone", vec![unit.clone(), time.clone(), zone.clone()], span)
         }
-        ("jsonb_set" | "jsonb_insert", _) => call("jsonb", vec![Expr::Function(function.clone())], span),
+        ("jsonb_set" | "jsonb_insert", _) if catalog.session_zone().is_some() => {
+            call("jsonb", vec![Expr::Function(function.clone())], span)
+        }
         _ => return None,
     })
 }

@@ -26,7 +26,7 @@ pub(super) fn rewrite_printed_forms(tree: &mut impl VisitMut, catalog: &Catalog)
         let rewritten = match expr {
             Expr::Function(function) => {
                 rewrite_call(function, catalog);
-                None
+                substring_of_pattern(function)
             }
             Expr::Cast { kind: CastKind::DoubleColon, expr, data_type, .. } => constant(expr, data_type, catalog),
             Expr::Interval(interval) if interval.leading_field.is_none() => with_units(&interval.value)
@@ -83,6 +83,19 @@ fn rewrite_call(function: &mut Function, catalog: &Catalog) {
     }
 }
 
+/// `substring(text FROM 'pattern')`, which is printed as a call.
+fn substring_of_pattern(function: &Function) -> Option<Expr> {
+    match arguments(function)?.as_slice() {
+        [text, Expr::Cast { expr: pattern, data_type: DataType::Text, .. }]
+            if function.name.to_string() == "substring" =>
+        {
+            let (expr, substring_from) = (Box::new((*text).clone()), Some(pattern.clone()));
+            Some(Expr::Substring { expr, substring_from, substring_for: None, special: false, shorthand: false })
+        }
+        _ => None,
+    }
+}
+
 /// The number in the offset of a window frame such as `(2)::bigint`.
 fn frame_offset(offset: &Expr) -> Option<Expr> {
     match offset {
@@ -114,7 +127,7 @@ fn constant(value: &Expr, data_type: &DataType, catalog: &Catalog) -> Option<Exp
     }
 }
 
-/// Negative and large numbers are printed as `'-0.5'::numeric`, and NUMERIC has only ten digits and no fraction here.
+/// Negative and large numbers are printed as `'-0.5'::numeric`. As a literal, such a number keeps exactly its digits.
 fn exact_number(value: &Expr) -> Option<Expr> {
     let text = string_of(value)?;
     let digits = text.strip_prefix('-').unwrap_or(text);

@@ -54,15 +54,6 @@ impl Visitor for SupportCheck<'_> {
             let help = "write FETCH FIRST n ROWS ONLY, without LIMIT; for ties, keep the rows with rank() OVER (ORDER BY …) <= n";
             return unsupported_at(self.clause("FETCH", fetch), "this form of FETCH is", help);
         }
-        if let (Some(limit), None, SetExpr::Select(select)) =
-            (&query.limit_clause, &query.order_by, query.body.as_ref())
-            && select.from.iter().any(
-                |table| matches!(&table.relation, TableFactor::Derived { subquery, .. } if subquery.order_by.is_some()),
-            )
-        {
-            let error = Error::invalid("this LIMIT does not follow the ORDER BY of the query in FROM");
-            return ControlFlow::Break((error.help("write ORDER BY before LIMIT"), self.clause("LIMIT", limit)));
-        }
         if !query.locks.is_empty() || query.for_clause.is_some() {
             return unsupported(query, "FOR after a query is", "");
         }

@@ -5,13 +5,11 @@ use crate::names::catalog::Catalog;
 use crate::text::calls::{cast, is_call, named};
 use crate::text::dialect::normal;
 use crate::text::lambdas::operation_of;
-use crate::text::settings::Dialect;
 use crate::text::types::uuids_as_texts;
 use crate::text::walk::{has_expr, walk_mut};
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArguments, Ident, Select, SelectItem, Spanned, StructBracketKind, StructField, TableAlias,
-    TableAliasColumnDef, VisitorMut,
+    AccessExpr, ArrayElemTypeDef, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    Select, SelectItem, Spanned, StructBracketKind, StructField, TableAlias, TableAliasColumnDef, VisitorMut,
 };
 use std::ops::ControlFlow;
 
@@ -40,15 +38,9 @@ pub(super) fn cast_records(call: &Function, alias: &TableAlias, catalog: &Catalo
         return None;
     }
     let field = |column: &TableAliasColumnDef| {
-        let field_type = match column.data_type.as_ref()? {
-            DataType::Numeric(ExactNumberInfo::None) | DataType::Decimal(ExactNumberInfo::None)
-                if matches!(catalog.dialect(), Dialect::Postgres(_)) =>
-            {
-                DataType::Decimal(ExactNumberInfo::PrecisionAndScale(38, 9))
-            }
-            // The column is cast to UUID once it has its name.
-            declared => uuids_as_texts(declared).unwrap_or_else(|| declared.clone()),
-        };
+        let declared = column.data_type.as_ref()?;
+        // The column is cast to UUID once it has its name.
+        let field_type = uuids_as_texts(declared).unwrap_or_else(|| declared.clone());
         Some(StructField { field_name: Some(column.name.clone()), field_type, options: None })
     };
     let row =
@@ -58,9 +50,9 @@ pub(super) fn cast_records(call: &Function, alias: &TableAlias, catalog: &Catalo
 
 /// Makes such a function in the select list return rows, unless the expression around it takes an array.
 pub(super) fn unnest_selected(select: &mut Select, catalog: &Catalog) {
-    // in pipelines, `generate_series` has always returned an array
-    let is_port = matches!(catalog.dialect(), Dialect::Postgres(_));
-    let returns_rows = |function: &str| lists_json(function, catalog) || is_port && function == "generate_series";
+    let returns_rows = |function: &str| {
+        lists_json(function, catalog) || catalog.has_postgres_values() && function == "generate_series"
+    };
     let mut open = Vec::new();
     for item in &mut select.projection {
         if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {

@@ -147,7 +147,7 @@ query.table.name, rules.revision.number()));
     }
 
     /// The tables and shared views that `plan` reads, also through views.
-    fn relations_read_by(&self, plan: &LogicalPlan) -> BTreeSet<String> {
+    pub(in crate::session) fn relations_read_by(&self, plan: &LogicalPlan) -> BTreeSet<String> {
         let mut read = Needs::new();
         collect_needs(plan, &mut read);
         for name in self.views.iter().rev() {

@@ -4,10 +4,10 @@ use super::{Change, Decider};
 use crate::backfill::lineages::sink_columns;
 use crate::backfill::verdict::Refusal;
 use highwater_plan::copies::source_of;
-use highwater_plan::{SinkStep, StepId};
+use highwater_plan::{Action, SinkStep, StepId};
 
 impl Decider<'_> {
-    /// Refuses an upgrade whose corrections would load a database or change the keys in a target. All steps have been decided.
+    /// Refuses an upgrade whose corrections would load a database, or change the keys or delete the old rows in a target. All steps have been decided.
     pub(super) fn refuse_intrusive_upgrade(&mut self) {
         if self.change != Change::Upgrade || self.options.recompute || self.options.from_now {
             return;
@@ -21,10 +21,19 @@ impl Decider<'_> {
             }
         }
         for (id, sink) in plan.sinks() {
-            if self.edited.contains_key(&id) && !self.is_refilled(id) && self.computes_key_differently(id, sink) {
+            if !self.edited.contains_key(&id) || self.is_refilled(id) {
+                continue;
+            }
+            if self.computes_key_differently(id, sink) {
                 self.refuse(id, Refusal::UpgradeChangesKeys);
+            } else if self.upstream(id).any(|step| self.begins_to_follow_clock(step)) {
+                self.refuse(id, Refusal::UpgradeDeletesHistory);
             }
         }
+    }
+
+    fn begins_to_follow_clock(&self, id: StepId) -> bool {
+        matches!(self.plan.steps[id].action, Action::TemporalFilter(_)) && !self.stored.contains_key(&id)
     }
 
     fn computes_key_differently(&self, id: StepId, sink: &SinkStep) -> bool {

@@ -59,7 +59,7 @@ length(city); upper(city); initcap(city); lpad(city, 5, '*'); split_part(city, '
 city LIKE 'U_m'; city ILIKE 'u%'; city ~ '^[A-Z]'; city !~* 'ULM'; regexp_replace(city, '[a-z]', '_'); regexp_replace(city, '(.)l', '\1\1', 'g'); regexp_match(city, '(.)l'); regexp_replace(city, 'l', '$\&'); to_hex(qty)
 string_agg(city, ',' ORDER BY id); bool_and(paid); count(DISTINCT city); array_agg(qty ORDER BY id); min(city); mode() WITHIN GROUP (ORDER BY qty)
 -- Arrays
-tags[1]; tags[0]; tags[-1]; array_length(tags, 1); cardinality(tags); 'a' = ANY (tags); array_to_string(tags, ','); tags || ARRAY['q']; tags @> ARRAY['a']; string_to_array(city, ' ')
+tags[1]; tags[0]; array_length(tags, 1); cardinality(tags); 'a' = ANY (tags); array_to_string(tags, ','); tags || ARRAY['q']; tags @> ARRAY['a']; string_to_array(city, ' ')
 tags || NULL; NULL || tags; ARRAY[city] || NULL::text
 SELECT ARRAY[1] || NULL, INTERVAL '2 days' > '1 day', TIMESTAMP '2026-01-03' - '2026-01-01', make_interval(days => 1)
 -- Buckets and percentiles

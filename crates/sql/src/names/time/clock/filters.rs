@@ -1,4 +1,4 @@
-//! Finds the conditions that depend on `now()` and are evaluated only when a row arrives. Planning warns of them.
+//! Finds the conditions that depend on `now()` and are evaluated only when a row arrives. A materialized view must have none.
 
 use super::temporal::has_temporal_filter;
 use super::{Origin, PROCTIME, is_clock, value_of};

@@ -1,7 +1,6 @@
 //! Comparisons with `now()` that follow the clock although they drop no rows: in FILTER, CASE, ON, or anywhere else.
 //!
 //! The result of such a comparison is a *mark*, a column that a temporal filter's step appends to each row and updates as time passes.
-//! Only `temporal_filters = 'all'` asks for marks.
 
 use super::columns::{inputs_of, own_columns, rebuilt};
 use super::comparisons::to_inequalities;
@@ -23,7 +22,7 @@ use std::sync::Arc;
 /// As [`mark_temporal_filters`], for all comparisons in `plan` that can follow the clock. Those that can be filters become filters,
 /// because these free their rows.
 pub(crate) fn mark_all_comparisons(plan: LogicalPlan) -> Result<LogicalPlan> {
-    // first, so that a query that needs no marks has the plan that it has with 'true'
+    // first, so that a query that needs no marks keeps its conditions as they are written
     let plan = mark_temporal_filters(plan)?;
     if !has_expression(&plan, calls_now) {
         return Ok(plan);

@@ -220,7 +220,10 @@ fn rising_argument(call: &ScalarFunction) -> Option<usize> {
         _ if call.func.inner().is::<UserFunction>() => None,
         "at_time_zone" | "ceil" | "ceil_time" | "date" | "floor" | "floor_time" | "time_digits" | "to_date"
         | "to_integer" | "to_unixtime" | "without_fraction" | NULLABLE => Some(0),
-        "date_bin" | "date_trunc" => Some(1),
+        "instant" | "instant_of_seconds" | "local_time" | "round" | "round_as_numeric" | "round_half_even"
+        | "round_time" => Some(0),
+        "divide" | "multiply" if call.args.get(1).is_some_and(is_positive) => Some(0),
+        "date_bin" | "date_trunc" | "date_trunc_in_zone" => Some(1),
         "date_part" if call.args.first()?.as_literal().is_some_and(is_epoch) => Some(1),
         "timestampadd" => Some(2),
         _ => None,

@@ -3,15 +3,15 @@
 //! A `sum` of BIGINT is a `numeric` in PostgreSQL, so it can be divided although it exceeds a BIGINT, as that of six times in nanoseconds
 //! does. Only a sum that is used in this way is computed as a decimal, because that is slower. A mean of wide decimals is rounded.
 
-use super::number_types::NumberType;
-use super::operators::as_binary;
-use super::types::Context;
+use crate::names::values::postgres::derived_types::PostgresType;
+use crate::names::values::postgres::operators::as_binary;
+use crate::names::values::postgres::types::Context;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result};
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{Expr, Operator, cast};
-use highwater_functions::postgres::numeric::{is_wide, round_mean};
+use highwater_functions::postgres::numeric::{is_rounded_mean, is_wide, round_mean};
 use highwater_plan::expr::tree::Tree;
 use std::collections::HashSet;
 
@@ -47,9 +47,9 @@ pub(super) fn divided_columns(plan: &LogicalPlan) -> Result<HashSet<Column>> {
 }
 
 /// Makes `call` a sum of decimals if it is one of BIGINT that `is_divided`. Returns true if its column needs [`convert_columns`].
-pub(super) fn widen(call: &mut Expr, number_type: NumberType, is_divided: bool, context: Context) -> bool {
+pub(super) fn widen(call: &mut Expr, derived_type: PostgresType, is_divided: bool, context: Context) -> bool {
     let (function, args) = match call {
-        Expr::Alias(alias) => return widen(&mut alias.expr, number_type, is_divided, context),
+        Expr::Alias(alias) => return widen(&mut alias.expr, derived_type, is_divided, context),
         Expr::AggregateFunction(call) => (call.func.name(), &mut call.params.args),
         Expr::WindowFunction(call) => {
             let call = call.as_mut();
@@ -59,7 +59,7 @@ pub(super) fn widen(call: &mut Expr, number_type: NumberType, is_divided: bool, 
     };
     match (function, args.as_mut_slice()) {
         ("avg", [value]) => is_wide(&context.type_of(value)),
-        ("sum", [value]) if is_divided && number_type == NumberType::Numeric => {
+        ("sum", [value]) if is_divided && derived_type == PostgresType::Numeric => {
             context.type_of(value) == DataType::Int64 && context.convert(value, &SUMMAND)
         }
         _ => false,
@@ -68,12 +68,14 @@ pub(super) fn widen(call: &mut Expr, number_type: NumberType, is_divided: bool, 
 
 /// Converts the `widened` columns in `expr` to the types that the query sees.
 pub(super) fn convert_columns(expr: Expr, widened: &[Column], context: Context) -> Result<Transformed<Expr>> {
-    expr.transform_up(|part| {
+    expr.transform_down(|part| {
         Ok(match &part {
             Expr::Column(column) if widened.contains(column) => {
                 let is_mean = is_wide(&context.type_of(&part));
-                Transformed::yes(if is_mean { round_mean(part) } else { cast(part, DataType::Int64) })
+                let converted = if is_mean { round_mean(part) } else { cast(part, DataType::Int64) };
+                Transformed::new(converted, true, TreeNodeRecursion::Jump)
             }
+            _ if is_rounded_mean(&part) => Transformed::new(part, false, TreeNodeRecursion::Jump),
             _ => Transformed::no(part),
         })
     })

@@ -1,9 +1,9 @@
 //! PostgreSQL's operators, and the types that it gives to operands.
 
 use super::casts::as_text;
-use super::number_types::NumberType;
+use super::derived_types::PostgresType;
 use super::types::{Context, TIMESTAMP, common_type, is_instant};
-use crate::names::values::postgres::{needs_more_digits, set_parameter_type, string_of};
+use super::{needs_more_digits, set_parameter_type, string_of};
 use crate::text::types::timestamp_ltz_type;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
@@ -17,7 +17,7 @@ use highwater_functions::temporal::times::{INTERVAL, interval_times, is_length};
 use highwater_pgtext::Zone;
 
 /// Gives the operands of `expr` the types that they have in PostgreSQL, where that matters. Returns true if it has added a cast.
-pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
+pub(crate) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
     match expr {
         // until types are coerced, a CASE would report that of its first branch
         Expr::Case(case) => {
@@ -31,9 +31,13 @@ pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
             read_intervals(test.list.iter_mut().collect(), context)
         }
         Expr::Between(range) => {
-            unify(vec![range.expr.as_mut(), range.low.as_mut(), range.high.as_mut()], is_wide, context)
+            let mut values = vec![range.expr.as_mut(), range.low.as_mut(), range.high.as_mut()];
+            read_decimals(&mut values, context) || unify(values, is_wide, context)
         }
-        Expr::InList(test) => unify(test.list.iter_mut().chain([test.expr.as_mut()]).collect(), is_wide, context),
+        Expr::InList(test) => {
+            let mut values = Vec::from_iter(test.list.iter_mut().chain([test.expr.as_mut()]));
+            read_decimals(&mut values, context) || unify(values, is_wide, context)
+        }
         Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or | StringConcat, .. }) => false,
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
             // the parameter has the type that the other side had before this pass
@@ -45,7 +49,8 @@ pub(super) fn coerce_operands(expr: &mut Expr, context: Context) -> bool {
                 Plus | Minus | Multiply | Divide => is_instant,
                 _ => |common| is_instant(common) || is_wide(common),
             };
-            unify(vec![left.as_mut(), right.as_mut()], is_wanted, context)
+            let mut values = vec![left.as_mut(), right.as_mut()];
+            (op.negate().is_some() && read_decimals(&mut values, context)) || unify(values, is_wanted, context)
         }
         Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "greatest" | "least" | "nullif") => {
             let is_wanted = |common: &DataType| common.is_floating() || is_instant(common) || is_wide(common);
@@ -71,6 +76,19 @@ fn read_intervals(values: Vec<&mut Expr>, context: Context) -> bool {
         has_changed |= string_of(value).is_some() && context.convert(value, &INTERVAL);
     }
     has_changed
+}
+
+/// Makes all compared `values` exact numbers, if they are texts and decimals. DataFusion would round a text to the decimal's type.
+fn read_decimals(values: &mut [&mut Expr], context: Context) -> bool {
+    let types = Vec::from_iter(values.iter().map(|value| context.type_of(value)));
+    let is_mixed = types.iter().any(DataType::is_string) && types.iter().any(DataType::is_decimal);
+    if !is_mixed || types.iter().any(DataType::is_floating) {
+        return false;
+    }
+    for value in values {
+        context.convert(value, &wide_type(DIGITS_MAX));
+    }
+    true
 }
 
 /// Casts `values` to their common type, if they have one that `is_wanted`.
@@ -132,7 +150,7 @@ fn type_parameters(function: &str, args: &mut [Expr], context: Context) {
 }
 
 /// The parts of a binary operation. Some of those of decimals are calls.
-pub(super) fn as_binary(expr: &Expr) -> Option<(&Expr, Operator, &Expr)> {
+pub(crate) fn as_binary(expr: &Expr) -> Option<(&Expr, Operator, &Expr)> {
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => Some((left, *op, right)),
         Expr::ScalarFunction(call) if call.func.inner().is::<Rowwise>() => {
@@ -145,7 +163,7 @@ pub(super) fn as_binary(expr: &Expr) -> Option<(&Expr, Operator, &Expr)> {
 }
 
 /// The replacement for `left op right`, whose type in PostgreSQL is `result`.
-pub(super) fn rewrite(left: &Expr, op: Operator, right: &Expr, result: NumberType, context: Context) -> Option<Expr> {
+pub(crate) fn rewrite(left: &Expr, op: Operator, right: &Expr, result: PostgresType, context: Context) -> Option<Expr> {
     if !matches!(op, Plus | Minus | Multiply | Divide | StringConcat) {
         return None;
     }
@@ -153,43 +171,48 @@ pub(super) fn rewrite(left: &Expr, op: Operator, right: &Expr, result: NumberTyp
     match (op, &types) {
         (StringConcat, _) if types.iter().any(|side| side.is_nested() || side.is_binary()) => None,
         (StringConcat, _) => {
-            let [left, right] = [left, right].map(|side| as_text(side, context).unwrap_or_else(|| side.clone()));
-            Some(binary_expr(left, op, right))
+            let texts = [left, right].map(|side| as_text(side, context));
+            let [first, second] = Some(texts).filter(|texts| texts.iter().any(Option::is_some))?;
+            Some(binary_expr(first.unwrap_or_else(|| left.clone()), op, second.unwrap_or_else(|| right.clone())))
         }
-        _ if types.iter().all(DataType::is_numeric) => Some(compute(left.clone(), op, right.clone(), &types, result)),
+        _ if types.iter().all(DataType::is_numeric) => compute(left, op, right, &types, result, context),
         (Plus | Minus, [_, length]) if is_length(length) => shift(left, op, right, context),
         (Plus, [length, _]) if is_length(length) => shift(right, op, left, context),
         _ => None,
     }
 }
 
-/// Arithmetic on two numbers that have `types`.
-fn compute(left: Expr, op: Operator, right: Expr, types: &[DataType; 2], result: NumberType) -> Expr {
+/// The replacement for arithmetic on two numbers that have `types`.
+fn compute(
+    left: &Expr,
+    op: Operator,
+    right: &Expr,
+    types: &[DataType; 2],
+    result: PostgresType,
+    context: Context,
+) -> Option<Expr> {
     use DataType::{Float32, Float64, Int64};
     let has_floats = types.iter().any(DataType::is_floating);
-    if has_floats || op == Divide && result == NumberType::Float {
+    if has_floats || op == Divide && result == PostgresType::Float {
         let is_nonzero = right
             .as_literal()
             .is_some_and(|divisor| ScalarValue::new_zero(&types[1]).is_ok_and(|zero| zero != *divisor));
         // FLOAT stays only beside another FLOAT
         let is_wide_enough = types.contains(&Float64) || *types == [Float32, Float32];
-        let left = if is_wide_enough { left } else { cast(left, Float64) };
+        let left = || if is_wide_enough { left.clone() } else { cast(left.clone(), Float64) };
         return if op == Divide && !is_nonzero {
-            arithmetic(op).call(vec![left, right])
+            Some(arithmetic(op).call(vec![left(), right.clone()]))
         } else {
-            binary_expr(left, op, right)
+            (!is_wide_enough).then(|| binary_expr(left(), op, right.clone()))
         };
     }
-    if op == Divide && result <= NumberType::BigInt {
+    if op == Divide && result <= PostgresType::BigInt {
         // row numbers and sizes are unsigned here, and would be divided as decimals
-        let needs_cast = types.iter().any(|side| NumberType::of(side) == NumberType::Numeric);
-        return if needs_cast { cast(left, Int64) / cast(right, Int64) } else { left / right };
+        let needs_cast = types.iter().any(|side| PostgresType::of(side) == PostgresType::Numeric);
+        return needs_cast.then(|| cast(left.clone(), Int64) / cast(right.clone(), Int64));
     }
-    if op == Divide || needs_more_digits(op, &types[0], &types[1]) {
-        arithmetic(op).call(vec![left, right])
-    } else {
-        binary_expr(left, op, right)
-    }
+    let is_inexact = op == Divide || needs_more_digits(op, &types[0], &types[1], context.is_port);
+    is_inexact.then(|| arithmetic(op).call(vec![left.clone(), right.clone()]))
 }
 
 /// Adds `length` to a time or an interval, or subtracts it.
@@ -210,6 +233,6 @@ fn shift(time: &Expr, op: Operator, length: &Expr, context: Context) -> Option<E
 }
 
 /// `length` as an interval. In PostgreSQL the difference of two times has days, and less than 24 hours.
-pub(super) fn with_days(length: &Expr, context: Context) -> Expr {
+pub(crate) fn with_days(length: &Expr, context: Context) -> Expr {
     if matches!(context.type_of(length), DataType::Duration(_)) { as_interval(length.clone()) } else { length.clone() }
 }

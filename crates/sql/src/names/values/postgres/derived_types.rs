@@ -1,22 +1,36 @@
-//! The type that a number would have in PostgreSQL.
+//! The type that a value would have in PostgreSQL, where its type here does not tell.
 
-use crate::names::values::postgres::EXTRACT;
+use super::EXTRACT;
+use super::string_of;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::Expr;
 
-/// PostgreSQL's type of a number, or of the elements of an array. An operation has the greatest type of its operands.
+/// The functions that make a TIMESTAMP in UTC of a Unix time.
+const UNIX_TIMES: [&str; 5] =
+    ["from_unixtime", "to_timestamp_micros", "to_timestamp_millis", "to_timestamp_nanos", "to_timestamp_seconds"];
+
+/// PostgreSQL's type of a value, or of the elements of an array. An operation has the greatest type of its operands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum NumberType {
-    /// The value is no number.
+pub(crate) enum PostgresType {
+    /// The value is none of the others.
     Other,
+    /// A TIMESTAMP that stands for an instant, because it was made of a Unix time.
+    Instant,
     Integer,
     BigInt,
     Numeric,
     Float,
 }
 
-impl NumberType {
+impl PostgresType {
+    /// The type that `self as u8` has given `number`.
+    pub fn numbered(number: u8) -> Option<Self> {
+        [Self::Other, Self::Instant, Self::Integer, Self::BigInt, Self::Numeric, Self::Float]
+            .get(usize::from(number))
+            .copied()
+    }
+
     /// The type that the port announces for a column.
     pub fn of(data_type: &DataType) -> Self {
         match data_type {
@@ -30,15 +44,46 @@ impl NumberType {
         }
     }
 
+    /// The type of a table's column that is computed by `value`, and has `data_type` here.
+    pub fn of_computed(value: &Expr, data_type: &DataType) -> Self {
+        match value {
+            Expr::Alias(alias) => Self::of_computed(&alias.expr, data_type),
+            Expr::Cast(cast) if matches!(data_type, DataType::Timestamp(_, None)) => {
+                Self::of_computed(&cast.expr, data_type)
+            }
+            Expr::ScalarFunction(call) if UNIX_TIMES.contains(&call.name()) && call.args.len() == 1 => {
+                Self::of_expr(value, data_type, &[Self::BigInt])
+            }
+            _ => Self::of_expr(value, data_type, &[]).max(Self::of(data_type)),
+        }
+    }
+
+    fn of_timestamp(expr: &Expr, operands: &[Self]) -> Self {
+        let is_instant = match expr {
+            Expr::Cast(_) | Expr::TryCast(_) => false,
+            Expr::ScalarFunction(call) if UNIX_TIMES.contains(&call.name()) => {
+                operands.first().is_some_and(|time| *time > Self::Instant)
+            }
+            Expr::ScalarFunction(call) if call.name() == "local_time" => false,
+            _ => operands.contains(&Self::Instant),
+        };
+        if is_instant { Self::Instant } else { Self::Other }
+    }
+
     /// The type of `expr`, which has `data_type` here. `operands` are those of its children, or of the column or subquery that it reads.
     pub fn of_expr(expr: &Expr, data_type: &DataType, operands: &[Self]) -> Self {
         let own = Self::of(data_type);
         let derived = match expr {
+            _ if matches!(data_type, DataType::Timestamp(_, None)) => return Self::of_timestamp(expr, operands),
             _ if own == Self::Other => None,
             Expr::Literal(ScalarValue::Int64(Some(value)), _) => i32::try_from(*value).is_ok().then_some(Self::Integer),
+            // A literal with an exponent has become a cast of its text.
+            Expr::Cast(cast) if string_of(&cast.expr).is_some_and(|text| text.contains(['e', 'E'])) => {
+                Some(own.min(Self::Numeric))
+            }
             Expr::Cast(_) | Expr::TryCast(_) => None,
             Expr::Case(case) => {
-                let branches = operands[usize::from(case.expr.is_some())..].chunks(2);
+                let branches = operands.get(usize::from(case.expr.is_some())..).unwrap_or_default().chunks(2);
                 branches.filter_map(<[Self]>::last).copied().max()
             }
             Expr::ScalarFunction(call) if call.func.aliases().iter().any(|alias| alias == EXTRACT) => {
@@ -51,7 +96,7 @@ impl NumberType {
             Expr::BinaryExpr(_) => operands.iter().copied().max().max(Some(Self::Integer)),
             _ => operands.first().copied(),
         };
-        derived.filter(|derived| *derived != Self::Other).unwrap_or(own)
+        derived.filter(|derived| *derived > Self::Instant).unwrap_or(own)
     }
 
     fn of_call(name: &str, arguments: &[Self]) -> Option<Self> {
