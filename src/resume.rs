@@ -179,7 +179,7 @@ fn resume(planner: &Planner, checkpoint: &Manifest, is_unedited: bool) -> Result
                     && let Ok(former) = planner.plan(&Choices { has_former_values: true, ..choices.clone() })
                     && checkpoint.has_structure_of(&former) =>
             {
-                // If this release corrects some results, the start compares the plan with the former one, as after an edit.
+                // If the semantics of 0.5.0 give another plan, that one describes the stored state, and the difference is handled like an edit.
                 let original = (former.fingerprint() != plan.fingerprint()).then(|| Arc::new(former));
                 let earlier_fingerprint = Some(checkpoint.fingerprint.clone());
                 return Ok(legacy::with_warning(Plan { original, earlier_fingerprint, ..plan }));

@@ -192,9 +192,12 @@ fn refuse_rows_of_databases(plan: &Plan, recorded: &RecordedEpochs) -> Result<()
     for (_, step) in plan.sources().filter(|(_, step)| step.source.log().is_some()) {
         let has_rows = |bound: &SourceBinding| bound.source == step.table && bound.splits.iter().any(|it| it.rows > 0);
         if let Some(binding) = recorded.bindings.iter().rfind(|binding| binding.sources.iter().any(has_rows)) {
-            return Err(Error::invalid(format!("the database no longer has the rows of epoch {}", binding.epoch))
-                .within(format!("table \"{}\"", step.table))
-                .help("give --from a later checkpoint, or compare queries with `highwater show diff`"));
+            return Err(Error::invalid(format!(
+                "epoch {} cannot be replayed, because a database gives its changes only once",
+                binding.epoch
+            ))
+            .within(format!("table \"{}\"", step.table))
+            .help("pass --from with a checkpoint after that epoch, or compare queries with `highwater show diff`"));
         }
     }
     Ok(())

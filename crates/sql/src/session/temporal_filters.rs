@@ -178,7 +178,7 @@ impl Session<'_> {
 }
 
 fn cannot_follow(clause: &str) -> Error {
-    Error::unsupported(format!("a condition in {clause} depends on now() in a way that cannot follow the clock")).help(
+    Error::unsupported(format!("a condition in {clause} uses now() in a form that cannot be evaluated again as time passes")).help(
         "compare a value of one table's row directly with now() plus or minus a constant; or, to evaluate the condition once when a \
          row arrives, write PROCTIME()",
     )

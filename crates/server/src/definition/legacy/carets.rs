@@ -1,4 +1,4 @@
-//! Writes `#` for `^` between integers. In language 0 that was the exclusive or, and now it is a power.
+//! Migrates stored definitions: `^` between integers was bitwise XOR up to 0.5.0 and is now exponentiation, so it becomes `#`.
 //!
 //! Only planning knows all types, and it refuses a `#` between floating-point numbers by name. So a caret stays only beside a number or a
 //! column that the text itself shows to have a fraction.

@@ -37,7 +37,7 @@ pub(crate) const JSONB: &str = "jsonb";
 pub(crate) const NUMERIC: &str = "numeric";
 pub(crate) const STRING: &str = "string";
 
-/// The name of a function that a catalog has only if its expressions have PostgreSQL's values. No text can call it.
+/// A sentinel function name. Looking it up tells planners that have only a `ContextProvider` whether PostgreSQL's semantics apply.
 pub(crate) const MARKER: &str = "values of PostgreSQL";
 
 /// True if the expressions that are planned with `catalog` have PostgreSQL's values.
@@ -68,7 +68,7 @@ pub(crate) fn string_of(expr: &Expr) -> Option<&str> {
     expr.as_literal()?.try_as_str()?
 }
 
-/// True for a part of a VARIANT that is named after a dot, which PostgreSQL cannot write.
+/// True for a field access on a VARIANT in dot notation, such as `v.tags`. PostgreSQL has no such syntax.
 pub(crate) fn is_dotted(value: &Expr) -> bool {
     match value {
         Expr::Alias(alias) => matches!(&*alias.expr, Expr::ScalarFunction(call) if call.name() == SUBSCRIPT),

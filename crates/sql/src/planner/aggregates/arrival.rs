@@ -173,7 +173,7 @@ impl Planner<'_> {
     }
 }
 
-/// The parameters of `call`, if its result depends on the order of rows that its ORDER BY does not tell apart.
+/// The parameters of `call`, if it is an order-sensitive aggregate whose result depends on how ties are broken.
 fn tied_parameters(call: &mut Logical) -> Option<&mut AggregateFunctionParams> {
     match call {
         Logical::Alias(alias) => tied_parameters(&mut alias.expr),

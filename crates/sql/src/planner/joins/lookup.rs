@@ -224,7 +224,9 @@ impl Planner<'_> {
                     "column '{}' of '{name}' is cast to an integer in ON, but a lookup of 2 would not find 2.25 or '02'",
                     column.name()
                 );
-                return Err(Error::invalid(error).help("cast the other side to the type of that column instead"));
+                return Err(Error::invalid(error).help(
+                    "leave the lookup column as it is, and cast the stream's value, as in code = CAST(n AS STRING)",
+                ));
             }
         }
         Ok(rechecked)

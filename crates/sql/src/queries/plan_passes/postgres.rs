@@ -47,7 +47,7 @@ pub(crate) fn derive_types(plan: &LogicalPlan, catalog: &Catalog) -> Result<Vec<
     Ok(pass.scopes.pop().map(|scope| scope.types).unwrap_or_default())
 }
 
-/// Makes the casts of times in `plan` use the session's zone. Its types must be coerced, so that implicit casts are among them.
+/// Makes the casts of times in `plan` use the session's zone. It must run after type coercion, which makes implicit casts explicit.
 pub(super) fn localize_casts(plan: LogicalPlan, zone: Option<Zone>) -> Result<LogicalPlan> {
     let localize = |node| map_roots(node, &mut |expr, schema| localize_value(expr, Context::new(schema, zone)));
     Ok(rewrite_plan(plan, localize)?.data)

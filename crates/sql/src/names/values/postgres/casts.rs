@@ -107,7 +107,7 @@ pub(crate) fn assigned(value: &Expr, schema: &DFSchema, to: &DataType, source: P
     rewrite(value, &target, false, source, Context::new(schema, None))
 }
 
-/// True for a column, and for a part of a value that is named after a dot or in brackets.
+/// True for a column reference, and for a field access or subscript such as `v.a` or `v['a']`.
 fn is_path(value: &Expr) -> bool {
     match value {
         Expr::Alias(alias) => is_path(&alias.expr),

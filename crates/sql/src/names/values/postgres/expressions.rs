@@ -1,4 +1,4 @@
-//! Gives one operation the value that it has in PostgreSQL. Plans and single expressions are both rewritten from their leaves up with this.
+//! Rewrites one expression node to PostgreSQL's semantics. Logical plans and standalone expressions both apply it bottom-up.
 
 use super::derived_types::PostgresType;
 use super::types::Context;
@@ -14,11 +14,11 @@ use highwater_plan::expr::tree::Tree;
 const WIDE_FUNCTIONS: &str =
     "abs add ceil coalesce concat concat_ws divide floor greatest least multiply nullif round subtract to_text trunc";
 
-/// Rewrites `value`, an expression over `schema` that is in no plan.
+/// Gives PostgreSQL's semantics to `value`, a standalone expression over `schema`, such as a computed column.
 pub(crate) fn rewrite_value(value: Expr, schema: &DFSchema) -> Result<Expr> {
     let context = Context::new(schema, None);
     let mut value = rewrite_tree(value, context)?.0.data;
-    // The aggregate of a pattern has to stay a call. The expression that reads it is narrowed.
+    // MATCH_RECOGNIZE needs its aggregates as bare calls, so the expression that reads one gets the cast to 128 bits.
     if !matches!(value, Expr::AggregateFunction(_)) {
         context.narrow(&mut value);
     }
@@ -76,7 +76,7 @@ pub(crate) fn rewrite_operation(
     Ok((expr, derived_type))
 }
 
-/// Narrows the arguments of `expr`, if it keeps them or does not compute with wide decimals.
+/// Casts the Decimal256 arguments of `expr` to Decimal128, if it keeps them in state or has no 256-bit kernel.
 fn narrow_arguments(expr: Expr, context: Context) -> Result<Transformed<Expr>> {
     let takes_wide = match &expr {
         _ if is_rounded_mean(&expr) => true,
@@ -93,7 +93,7 @@ fn narrow_arguments(expr: Expr, context: Context) -> Result<Transformed<Expr>> {
     })
 }
 
-/// Makes the casts of times in `expr` follow the session's zone, and read texts as PostgreSQL does. Its types must be coerced.
+/// Makes the temporal casts in `expr` use the session's time zone and PostgreSQL's parsers. It must run after type coercion.
 pub(crate) fn localize_value(expr: Expr, context: Context) -> Result<Transformed<Expr>> {
     expr.transform_up(|part| Ok(casts::localize(part, context)))
 }

@@ -25,7 +25,7 @@ impl<'a> Context<'a> {
         Context { schema, zone: session_zone.unwrap_or(Zone::UTC), is_port: session_zone.is_some() }
     }
 
-    /// Casts a wide decimal to one that state and formats can hold. Returns true if `expr` has changed.
+    /// Casts a Decimal256 to a Decimal128, which state and formats can hold. Returns true if `expr` has changed.
     pub fn narrow(self, expr: &mut Expr) -> bool {
         !self.is_port && narrow_type(&self.type_of(expr)).is_some_and(|narrow| self.convert(expr, &narrow))
     }
